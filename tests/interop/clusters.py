@@ -127,6 +127,15 @@ class Members:
         client, peer = free_ports(2)
         self.ports[name] = Ports(client, peer, self._proxied(name, peer))
 
+    def change_peer_ports(self) -> None:
+        """Give every member a new peer port in all flags; the members must be stopped, and have no proxy."""
+        for name, port in zip(self.ports, free_ports(len(self.ports)), strict=True):
+            old_url = self.peer_url(name)
+            self.ports[name] = Ports(self.ports[name].client, peer=port, advertised=port)
+            self.initial_cluster_flag = self.initial_cluster_flag.replace(old_url, self.peer_url(name))
+            for server in self.servers.values():
+                server.replace_in_flags(old_url, self.peer_url(name))
+
     def peer_url(self, name: str) -> str:
         """Return a member's advertised peer URL."""
         return f"{self.scheme}://127.0.0.1:{self.ports[name].advertised}"

@@ -90,6 +90,10 @@ class Server:
         [value] = [text.partition("=")[2] for text in self._command if text.startswith(f"--{name}=")]
         return value
 
+    def replace_in_flags(self, old: str, new: str) -> None:
+        """Replace a text in the member's command, from its next start on."""
+        self._command = [word.replace(old, new) for word in self._command]
+
     def start(self, *flags: str) -> Server:
         """Start the process and wait until it serves clients."""
         self.run(*flags)

@@ -49,6 +49,22 @@ with sync.connect(sys.argv[1]) as client, contextlib.suppress(errors.NoSpaceErro
         client.put(f"/needed/{number}" if number % 3 else f"/obsolete/{number}", bytes(1000))
 """
 """Every page of the store then holds keys that are needed, so a compaction frees none."""
+MEMBER_WITH_PASSWORD = """
+ETCD_DATA_DIR=$home/data
+ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379
+ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
+ETCD_LISTEN_PEER_URLS=http://127.0.0.1:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380
+ETCD_ROOT_PASSWORD_FILE=$home/root-password
+"""
+RESTART_FUNCTION = """restart() {
+    [ -z "$member" ] || { kill $member; wait $member; }
+    : > member.log
+    (set -a; . $home/settings; exec twistedetcd) >> member.log 2>&1 &
+    member=$!
+    until grep -q 'ready to serve client requests' member.log; do kill -0 $member || return; sleep 0.2; done
+}"""
+"""Stands in for ``systemctl restart etcd``, with ``settings`` as the environment file."""
 
 
 def section(path: Path, heading: str = "") -> str:
@@ -134,6 +150,28 @@ class ProcedureTests(SynchronousTestCase):
                 *quiet(*create, "mkdir etc", "cp m1.pem etc"),
                 (member, ""),
                 *quiet(f"until {put}; do sleep 0.2; done", f"! {lasts_a_year}", *renew, lasts_a_year, put),
+            ]
+        )
+
+    def test_temporary_certificate_replaces_a_lost_root_password(self) -> None:
+        def localize(text: str) -> str:
+            text = text.replace("/etc/etcd", "$home/etc").replace("/opt/twistedetcd/bin/", "")
+            return text.replace("chown etcd", "chown $UID").replace("systemctl restart etcd", "restart")
+
+        heading = "The root password is lost"
+        *create, restart, passwd = (localize(command) for command, _ in steps_of("emergencies.md", heading))
+        [added] = re.findall(r"(?s)```ini\n(.*?) *```", section(DOCS / "emergencies.md", heading))
+        ctl = "twistedetcdctl --endpoints=127.0.0.1:2379"
+        self.check(
+            [
+                *quiet("home=$PWD", RESTART_FUNCTION, "echo lost > root-password"),
+                save("$home/settings", MEMBER_WITH_PASSWORD),
+                *quiet(restart, f"{ctl} --user=root:lost put color blue", *create),
+                save("$home/settings", MEMBER_WITH_PASSWORD + localize(added)),
+                *quiet(restart, f"yes new | {passwd}", "rm rescue.*"),
+                save("$home/settings", MEMBER_WITH_PASSWORD),
+                *quiet(restart, f"{ctl} --user=root:lost get color 2>&1 | grep 'authentication failed'"),
+                (f"{ctl} --user=root:new get color", "color\nblue\n"),
             ]
         )
 

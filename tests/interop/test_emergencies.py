@@ -17,6 +17,7 @@ from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT, script, wait_until
 from tests.interop.test_auto_cluster import AUTO, eventually
 from tests.interop.test_backup import SHORT_QUIET_PERIOD, wait_for_log
+from tests.interop.test_doc_procedures import steps_of
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.backends.berkeleydb import db
@@ -40,8 +41,13 @@ SECTIONS = {
     "The quota is full": "fill_the_quota",
     "A disk is full": "fill_a_disk",
     "The members disagree": "disagree",
+    "All members have new addresses": "change_all_addresses",
 }
-"""The method of `Emergencies` for each section.  `tests.deploy` covers systemd and Kubernetes."""
+"""The method of `Emergencies` for each section.  `tests.deploy` covers systemd."""
+SECTIONS_TESTED_ELSEWHERE = (
+    "The root password is lost",  # in test_doc_procedures
+    "On Kubernetes",  # in tests.deploy
+)
 NAMES = ("m1", "m2", "m3")
 BUMP = ("--bump-revision=1000000000", "--mark-compacted")
 FLAGS = (
@@ -74,6 +80,7 @@ class Emergencies:
     def test_cluster_survives_every_emergency(self):
         self.start_cluster()
         steps = [self.undo_a_change, self.verify_the_backup, self.lose_one_member, self.fill_a_disk]
+        steps += [self.change_all_addresses]  # early, to show that the later restores still work
         if self.is_auto:
             steps += [self.damage_a_wal, self.lose_all_members, self.restore_an_earlier_state]
         steps += [self.disagree, self.lose_the_quorum, self.restore_a_snapshot_file]
@@ -236,6 +243,34 @@ class Emergencies:
         server.start()
         self.rejoin("m1", "m3")
 
+    def change_all_addresses(self):
+        members = self.members
+        members["m1"].stop()
+        with self.connect("m2") as client:
+            eventually(lambda: client.put("missed", "by m1"), "a put")
+        for name in NAMES[1:]:
+            members[name].stop()
+        members.change_peer_ports()
+        plan = self.utl("recover", *(members[name].data for name in NAMES))
+        [newest] = [name for name in NAMES if f"With --yes {members[name].data} " in plan]
+        self.utl("recover", members[newest].data, "--yes")
+        members[newest].start()
+        [(update, _)] = steps_of("emergencies.md", "All members have new addresses")
+        update = update.replace("https://10.0.1.1:2380", members.peer_url(newest))
+        endpoints = ",".join(members[name].endpoint for name in NAMES)
+        update = update.replace("twistedetcdctl", f"{script('twistedetcdctl')} --endpoints={endpoints}")
+        done = subprocess.run(update, shell=True, capture_output=True, text=True, env=ENVIRONMENT, timeout=60)
+        self.assertEqual(0, done.returncode, done.stderr)
+        others = [name for name in NAMES if name != newest]
+        self.move_aside(*others)
+        self.rejoin(*others)
+        self.assert_healthy()
+        self.assertEqual(
+            {members.peer_url(name) for name in NAMES},
+            {one.peerURLs[0] for one in members.members().values()},
+        )
+        self.assertEqual("missed\nby m1\n", self.ctl("get", "missed"))
+
     def lose_all_members(self, *flags):
         self.ctl("backup", "now")
         self.move_aside(*NAMES)
@@ -344,5 +379,5 @@ class StaticBerkeleyDBTests(Emergencies, ClusterCase):
 class SectionTests(SynchronousTestCase):
     def test_every_section_has_a_procedure(self):
         headings = re.findall(r"^##+ (.*)", (ROOT / "docs/emergencies.md").read_text(), re.MULTILINE)
-        self.assertEqual([*SECTIONS, "On Kubernetes"], headings)
+        self.assertEqual([*SECTIONS, *SECTIONS_TESTED_ELSEWHERE], headings)
         self.assertLessEqual({*SECTIONS.values()}, {*vars(Emergencies)})

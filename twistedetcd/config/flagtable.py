@@ -798,7 +798,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 BOOL_TYPE,
                 "false",
                 "Remove all other members and restart as a single-member cluster. Only for disaster recovery "
-                "after quorum is permanently lost.",
+                "after quorum is permanently lost. It acts at every start, so remove it once the member "
+                "serves, or a restart can remove the other members again and lose writes.",
             ),
             Flag("unsafe-no-fsync", BOOL_TYPE, "false", "Never fsync. A crash can lose acknowledged writes."),
         ),

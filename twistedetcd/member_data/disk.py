@@ -309,7 +309,8 @@ class MemberDisk:
             if listed is not None and not set(listed.peer_urls) & set(advertised):
                 _log.warn(
                     "the member list has this member at {listed}, not at {advertised}; unless peers reach it "
-                    "there, run `etcdctl member update {id} --peer-urls={advertised}`",
+                    "there, run `etcdctl member update {id} --peer-urls={advertised}`, which needs a quorum; "
+                    'if every member has moved, see "All members have new addresses" in docs/emergencies.md',
                     listed=",".join(listed.peer_urls),
                     advertised=",".join(advertised),
                     id=f"{node_id:x}",
