@@ -17,9 +17,10 @@ html_show_copyright = False
 
 
 def add_contents(app: Sphinx, page: str, source: list[str]) -> None:
-    """Build the table of contents from the index page's links, with one chapter per heading."""
+    """Move the index page's lists of links to the sidebar, with one chapter per heading."""
     if page == "index":
-        for chapter in source[0].split("\n## ")[1:]:
+        source[0], *chapters = source[0].split("\n## ")
+        for chapter in chapters:
             pages = dict.fromkeys(re.findall(r"\]\(([\w-]+)\.md\)", chapter))
             options = f":hidden:\n:caption: {chapter.splitlines()[0]}"
             source[0] += "\n".join(["\n```{toctree}", options, "", *pages, "```", ""])

@@ -85,9 +85,9 @@ class CommandTests(SynchronousTestCase):
                 program.main([*shlex.split(flags), "--unheard-of"])
             self.assertIn("error: unrecognized arguments: --unheard-of\n", stderr.getvalue())
 
-    def test_readme_links_to_each_docs_page_exactly_once(self) -> None:
-        _, table = README.read_text().split("## Documentation\n")
-        named = re.findall(r"\]\(docs/([^)]+)\)", table)
+    def test_index_lists_each_other_docs_page_exactly_once(self) -> None:
+        _, table = (DOCS / "index.md").read_text().split("## Start\n")
+        named = ["index.md", *re.findall(r"\]\(([^)]+)\)", table)]
         self.assertEqual(sorted(page.name for page in PAGES if page.parent == DOCS), sorted(named))
 
     def test_readme_twistd_example_adds_the_embedded_member_to_its_application(self) -> None:
@@ -110,6 +110,16 @@ class MemberTests(SynchronousTestCase):
         for command, expected in greeting:
             arguments = shlex.split(command)[1:]
             self.assertEqual(expected, output_of([etcdctl, f"--endpoints={server.endpoint}", *arguments]))
+
+    def test_first_examples_of_the_index_and_the_client_page_run_as_files(self) -> None:
+        server = our_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        server.start()
+        for page in ("index.md", "client.md"):
+            [program, *_] = re.findall(r"(?s)```py(?:thon)?\n(.*?)```", (DOCS / page).read_text())
+            self.assertIn("127.0.0.1:2379", program)
+            program = program.replace("127.0.0.1:2379", server.endpoint)
+            self.assertEqual("b'hello'\n", output_of([sys.executable, "-c", program]))
 
     def test_readme_pytest_example_passes_without_configuration(self) -> None:
         home = Path(self.mktemp())
