@@ -193,7 +193,9 @@ class CrashScenario:
         self.snapshots = 0
         self._puts = self._starts = 0
         self._identity = ""
-        self._config = dataclasses.replace(CONFIG, wal_dir=wal_dir)
+        # Half of the pairs of seeds commit at every interval, and the others let small batches wait.
+        explicit_flags = CONFIG.explicit_flags | ({"backend-batch-interval"} if seed // 2 % 2 else set())
+        self._config = dataclasses.replace(CONFIG, wal_dir=wal_dir, explicit_flags=explicit_flags)
 
     def run(self) -> None:
         """

@@ -20,6 +20,7 @@ from twistedetcd.errors import Code, MemberError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from twistedetcd.raft.types import ConfState, Snapshot
 from twistedetcd.schema import CONSISTENT_INDEX, META
+from twistedetcd.server.storage.committer import SMALL_BATCH_SECONDS
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.opening import make_directory
@@ -236,7 +237,7 @@ class RestartTests(DiskCase):
         member.clock.advance(0.1)
         self.put(member, 60)
         self.fail_operation("sync", "journal", errno.EIO)
-        member.clock.advance(0.1)
+        member.clock.advance(SMALL_BATCH_SECONDS + 0.1)
         self.assertEqual(1, len(member.stop_failures))
         self.files.before_operation_hooks.clear()
         self.files.release_all_locks()

@@ -54,7 +54,13 @@ ELECTION_SECONDS = 1.0
 TTL_MIN_SECONDS = 2
 MEMBER, CLUSTER_ID = Member(7, ("http://localhost:2380",)), 8
 CONFIG = parse(
-    ["--name=one", "--data-dir=/one", "--compaction-batch-limit=2", "--feature-gates=LeaseCheckpoint=true"],
+    [
+        "--name=one",
+        "--data-dir=/one",
+        "--compaction-batch-limit=2",
+        "--feature-gates=LeaseCheckpoint=true",
+        f"--backend-batch-interval={INTERVAL_SECONDS}s",
+    ],
     {},
     open,
 )

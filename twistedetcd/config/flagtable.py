@@ -259,7 +259,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "backend-batch-interval",
                 DURATION_TYPE,
                 "0",
-                "Longest time that writes are batched before a backend commit.",
+                "Longest time that writes are batched before a backend commit. Unless this is set, "
+                "a small batch may wait for two seconds.",
                 value_used_if_zero="100ms",
             ),
             Flag(

@@ -76,6 +76,11 @@ class WriteBuffer:
         return self._total_sealed_bytes + self.bytes
 
     @property
+    def removes_records(self) -> bool:
+        """Whether the open batch holds part of a compaction."""
+        return bool(self._removed_records)
+
+    @property
     def is_full(self) -> bool:
         """Whether the buffer is full, so that proposals must wait until a batch is committed."""
         return self.operations >= self.operations_max or self.bytes >= BUFFERED_BYTES_MAX

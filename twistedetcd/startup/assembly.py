@@ -87,7 +87,13 @@ from twistedetcd.server.root_password import RootPasswordSetup
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
 from twistedetcd.server.slow_disk import LeadershipOptions, SlowDiskMonitor
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
-from twistedetcd.server.storage.committer import BackendActivity, BackendWriters, BatchLimits, Committer
+from twistedetcd.server.storage.committer import (
+    SMALL_BATCH_BYTES,
+    BackendActivity,
+    BackendWriters,
+    BatchLimits,
+    Committer,
+)
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
@@ -177,7 +183,7 @@ class MemberAssembly:
         )
         proposals = coordination.build_proposals(slow_log)
         apply_loop = self._build_apply_loop(proposals, state, slow_log, raft, quota, compactions)
-        committer = self._build_backend_committer(apply_loop, role, activity)
+        committer = self._build_backend_committer(apply_loop, role, activity, quota)
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
         conditions = self._build_admission_conditions(quota, raft, coordination, apply_loop)
         intake = self._build_request_intake(raft, proposals, conditions, slow_log)
@@ -311,9 +317,10 @@ class MemberAssembly:
         )
 
     def _build_backend_committer(
-        self, apply_loop: ApplyLoop, role: LocalRole, activity: BackendActivity
+        self, apply_loop: ApplyLoop, role: LocalRole, activity: BackendActivity, quota: Quota
     ) -> Committer:
-        disk = self.disk
+        config, disk = self._config, self.disk
+        has_default_interval = "backend-batch-interval" not in config.explicit_flags
         return Committer(
             clock=self._host_environment.clock,
             pending=disk.pending,
@@ -321,7 +328,11 @@ class MemberAssembly:
             run_in_writer=self._host_environment.run_in_backend_writer,
             stamp=lambda: disk.consistent_index.write(apply_loop.index, apply_loop.term, role.configuration),
             failed=self._failure_signal,
-            limits=BatchLimits(self._config.backend_batch_interval_seconds, self._backend_batch_limit()),
+            limits=BatchLimits(
+                config.backend_batch_interval_seconds,
+                self._backend_batch_limit(),
+                may_delay=lambda: has_default_interval and quota.is_far_from_full(SMALL_BATCH_BYTES),
+            ),
             activity=activity,
         )
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -21,6 +22,10 @@ from twistedetcd.util.statistics import disk_latency_histogram
 from twistedetcd.util.timer import Timer
 
 LARGE_BATCH_OPERATIONS_MIN = 20_000  # batch size above which WAL fsyncs are worth moving to a thread
+SMALL_BATCH_SECONDS = 2.0
+"""How often small batches are committed. The WAL has their writes, and each commit costs two fsyncs."""
+SMALL_BATCH_BYTES = 256 * 1024
+"""Holds two seconds of 50 Kubernetes heartbeats a second, and bounds how far the store's size lags."""
 
 
 class BatchLimits(NamedTuple):
@@ -28,6 +33,13 @@ class BatchLimits(NamedTuple):
 
     interval_seconds: float
     operations_max: int
+    may_delay: Callable[[], bool] = lambda: False
+    """Returns whether a small batch may skip intervals."""
+
+
+def is_worth_committing(batch_bytes: int, frees_space: bool, seconds_since_commit: float) -> bool:
+    """Return whether to commit a batch that may wait. After a compaction, operators look at the size."""
+    return batch_bytes >= SMALL_BATCH_BYTES or frees_space or seconds_since_commit >= SMALL_BATCH_SECONDS
 
 
 @dataclass(slots=True)
@@ -69,14 +81,14 @@ class Committer:
         self._run_in_backend_writer = run_in_writer
         self._write_consistent_index = stamp
         self._on_fatal_error = failed
-        self._batch_interval_seconds, self._batch_operations_max = limits
+        self._batch_interval_seconds, self._batch_operations_max, self._may_delay = limits
         self._backend_activity = activity
         self._batch_interval_timer = Timer(clock)
         self._abort_reason: Failure | None = None
         self._is_committing = False
         self._are_commits_paused = False
-        self._commit_started_at = 0.0
-        """When the commit in flight, or the hold, began."""
+        self._commit_started_at = -inf
+        """When the last commit, or the hold, began."""
         self.last_commit_duration_seconds = 0.0
         self.commit_duration_histogram = disk_latency_histogram()
         self.before_write: list[Callable[[Batch], None]] = []
@@ -96,7 +108,15 @@ class Committer:
 
     def start(self) -> None:
         """Start the periodic commit timer."""
-        self._batch_interval_timer.repeat(self._batch_interval_seconds, self._start_batch_commit)
+        self._batch_interval_timer.repeat(self._batch_interval_seconds, self._commit_at_interval)
+
+    def _commit_at_interval(self) -> None:
+        batch = self._write_buffer
+        if not batch.operations:
+            return
+        seconds = self._clock.seconds() - self._commit_started_at
+        if is_worth_committing(batch.bytes, batch.removes_records, seconds) or not self._may_delay():
+            self._start_batch_commit()
 
     def commit_if_batch_full(self) -> None:
         """Commit the open batch if it is full. Call at the end of a reactor turn."""

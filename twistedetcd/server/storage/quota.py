@@ -67,6 +67,11 @@ class Quota:
         """Whether the store may fill up before it is measured again."""
         return self.entry_bytes_max < self._request_bytes_max
 
+    def is_far_from_full(self, batch_bytes: int) -> bool:
+        """Return whether the store cannot fill up, even with ``batch_bytes`` that are not measured yet."""
+        fits = self.bytes_max is None or batch_bytes * QUOTA_COST_PER_BYTE_MAX < self._estimated_free_bytes
+        return fits and not self.is_nearly_full
+
     @property
     def has_headroom(self) -> bool:
         """Whether at least a tenth of the quota is free."""

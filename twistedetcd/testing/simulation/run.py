@@ -71,7 +71,7 @@ MEMBER_FLAG_CHOICES: Mapping[str, Sequence[str]] = {
     "max-snapshots": ("1", "2", "5"),
     "compaction-batch-limit": ("3", "1000"),
     "watch-progress-notify-interval": ("1s", "10s"),
-    "backend-batch-interval": ("10ms", "100ms", "2s"),
+    "backend-batch-interval": ("10ms", "", "2s"),
     "backend-batch-limit": ("1", "10", "10000"),
     "pre-vote": ("true", "true", "false"),
     "feature-gates": ("LeaseCheckpoint=true", "LeaseCheckpoint=false"),

@@ -1,0 +1,90 @@
+"""Small batches reach the backend every two seconds, unless something depends on an earlier commit."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.simulation.members import MembershipScenario
+from tests.tiers import quick
+from twistedetcd.pb.rpc_pb2 import CompactionRequest
+from twistedetcd.server.storage.committer import is_worth_committing
+
+
+@quick
+class RuleTests(SynchronousTestCase):
+    def test_batch_waits_only_if_it_is_small_frees_nothing_and_follows_a_recent_commit(self):
+        for batch_bytes, frees_space, seconds, expected in (
+            (256 * 1024 - 1, False, 1.99, False),
+            (256 * 1024, False, 0.0, True),
+            (1, True, 0.0, True),
+            (1, False, 2.0, True),
+        ):
+            self.assertIs(expected, is_worth_committing(batch_bytes, frees_space, seconds))
+
+
+class SmallBatchCase(MembershipScenario):
+    members = 1
+    flags = ()
+
+    def count_commits_in_four_seconds_of_puts(self):
+        commits, ends_at = [], self.world.clock.seconds() + 4.0
+        self.assembly(self.machine).member.committer.on_committed.append(lambda: commits.append(None))
+        while self.world.clock.seconds() < ends_at:
+            self.put(b"k")
+        return len(commits)
+
+
+@quick
+class DefaultTests(SmallBatchCase):
+    def leave_a_batch_waiting(self):
+        member = self.assembly(self.machine).member
+        self.put(b"k")
+        member.committer.flush()
+        self.put(b"k")
+        self.put(b"late")
+        self.run_for(0.3)
+        self.assertGreater(member.pending.operations, 0)
+        return member
+
+    def test_steady_small_writes_are_committed_every_two_seconds(self):
+        self.assertIn(self.count_commits_in_four_seconds_of_puts(), (1, 2, 3))
+
+    def test_flush_does_not_wait(self):
+        flushed = self.leave_a_batch_waiting().committer.flush()
+        self.run_for(0.05)
+        self.successResultOf(flushed)
+
+    def test_compaction_does_not_wait(self):
+        member = self.leave_a_batch_waiting()
+        self.request_and_wait(CompactionRequest(revision=member.store.revision))
+        self.run_for(0.3)
+        self.assertFalse(member.pending.removes_records)
+
+    def test_waiting_batch_is_not_a_stall(self):
+        self.assertIsNone(self.leave_a_batch_waiting().committer.commit_pending_since)
+
+    def test_waiting_batch_is_hashed_and_survives_a_power_cut(self):
+        self.leave_a_batch_waiting()
+        hashes = self.kv_hashes()
+        self.machine.crash(0.0)
+        self.wait_until_serving()
+        self.assertEqual([b"k", b"late"], self.keys())
+        self.assertEqual(hashes, self.kv_hashes())
+
+
+@quick
+class ExplicitIntervalTests(SmallBatchCase):
+    flags = ("--backend-batch-interval=100ms",)
+
+    def test_every_interval_has_a_commit(self):
+        self.assertGreater(self.count_commits_in_four_seconds_of_puts(), 35)
+
+
+@quick
+class NearlyFullTests(ExplicitIntervalTests):
+    flags = ("--quota-backend-bytes=30000000",)
+
+
+@quick
+class TinyQuotaAndRequestLimitTests(ExplicitIntervalTests):
+    """No single request can fill this store, but a small batch can."""
+
+    flags = ("--quota-backend-bytes=200000", "--max-request-bytes=1000")
