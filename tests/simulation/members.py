@@ -30,6 +30,7 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.raft.types import Role
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.storage.committer import SMALL_BATCH_SECONDS
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.testing.checks import Refused, Unknown
 from twistedetcd.testing.packets import Packet
@@ -83,6 +84,10 @@ class MembershipScenario(ClusterScenario):
     def wait_until(self, condition: Any, seconds: float = 20.0) -> None:
         """Advance the clock until the condition holds, or fail."""
         self.assertTrue(self.cluster.wait_until(condition, seconds), self.cluster.machines)
+
+    def wait_for_backends(self) -> None:
+        """Wait until even small batches are committed, for tests that use a backend directly."""
+        self.run_for(SMALL_BATCH_SECONDS + 0.2)
 
     def write_keys(self, count: int, machine: Machine | None = None, prefix: bytes = b"w") -> None:
         """Send puts at short intervals."""

@@ -22,6 +22,7 @@ class DamageTests(MembershipScenario):
         self.patch(MemberProcess, "_exit_on_error", record_and_exit)
         self.request_and_wait(pb.LeaseGrantRequest(ID=1, TTL=600), self.leader)
         self.write_keys(3)
+        self.wait_for_backends()
 
     def assert_stopped_for_damage(self, machine, path):
         [error] = self.fatal_errors

@@ -16,7 +16,7 @@ VALUE_BYTES = 500
 class DefragmentationTests(MembershipScenario):
     """The copy takes 1 KB in 20 ms, and the writers would add 1 KB in 10 ms."""
 
-    flags = ()
+    flags = ("--backend-batch-interval=100ms",)  # at their real scale, these batches would not be small
 
     def setUp(self) -> None:
         self.patch(defragmentation, "UNTHROTTLED_WRITE_BYTES", 4 * VALUE_BYTES)

@@ -32,6 +32,7 @@ from twistedetcd.testing.simulation.world import World
 class ForkScenario(AutoScenario):
     def form_and_back_up(self):
         self.form()
+        self.wait_for_backends()
         self.backup = take_backup(self.leader)
 
     def rivals_of(self, machine):
@@ -147,7 +148,7 @@ class OriginTests(ForkScenario):
     def restore_two_states(self):
         self.form_and_back_up()
         self.assertIsInstance(self.request_and_wait(PutRequest(key=b"later"), self.leader), PutResponse)
-        self.run_for(1)
+        self.wait_for_backends()
         later = take_backup(self.leader)
         for machine, backup in zip(self.machines, (self.backup, self.backup, later), strict=True):
             restore(machine, backup, self.machines)

@@ -161,8 +161,9 @@ class SingleMemberTests(SelfManagingScenario):
 
     def test_only_voter_keeps_running(self):
         self.form()
+        self.wait_for_backends()
         process = self.leader.process
-        self.leader.flip_bit_in_store()
+        self.assertTrue(self.leader.flip_bit_in_store())
         self.assert_appears("damage", "is damaged")
         self.run_for(60)
         self.assertIs(process, self.leader.process)

@@ -95,6 +95,7 @@ class RepairTests(MembershipScenario):
 
     def corrupt(self, machine: Machine, voters: tuple[int, ...], in_snapshot: bool = False) -> None:
         self.write_keys(25)
+        self.wait_for_backends()
         self.crash_and_hold(machine)
         wrong = ConfState(tuple(sorted(voters)))
         with opened(machine, machine.files) as disk:
