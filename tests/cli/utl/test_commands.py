@@ -425,6 +425,13 @@ class KilledMemberTests(UtlCase):
                 self.assertEqual(0, status, err)
                 self.assertEqual(directory == killed, "only in the WAL" in err, command)
 
+    def test_a_reader_warns_if_the_wal_is_in_another_directory(self) -> None:
+        shutil.move(f"{self.directory}/member/wal", f"{self.directory}.wal")
+        for path in self.directory, f"{self.directory}/member/snap/db":
+            status, _, err = self.run_command("hashkv", path)
+            self.assertEqual(0, status, err)
+            self.assertIn("its last changes may be missing", err)
+
     @inlineCallbacks
     def test_export_warns_if_the_wal_may_hold_later_changes(self) -> Any:
         """There is no warning after a clean stop."""

@@ -90,7 +90,8 @@ def unapplied_changes_warning(data_dir: str, applied: int) -> str:
 def warn_if_behind_wal(path: str, print_notice: Callable[[str], None]) -> None:
     """Warn if ``path`` names a store that lacks changes of the WAL beside it, as it does after a kill."""
     directory = DataDirectory.of_store(locate_store_directory(path))
-    if os.path.isdir(directory.wal):
+    # A member with --wal-dir has no WAL here, and may be just as far behind.
+    if os.path.isdir(directory.wal) or os.path.isdir(path) or DataDirectory.is_database_path(path):
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
             applied, _, _ = read_consistent_index(view.get)
         if warning := unapplied_changes_warning(directory.path, applied):

@@ -10,7 +10,7 @@ must stay in the WAL, because the leader may count on them; the conversion is re
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 
 from google.protobuf.message import DecodeError
@@ -50,6 +50,7 @@ def convert_to_etcd(
     old: str,
     progress: ProgressCallback,
     check_size: StoreSizeCheck = accept_any_store_size,
+    print_notice: Callable[[str], None] = lambda text: None,
 ) -> str:
     """
     Replace a member's backend with a bbolt file, keeping its IDs, hard state and log.
@@ -62,6 +63,7 @@ def convert_to_etcd(
         old: The expected current backend; empty to accept any.
         progress: Called with the completed fraction, from 0 to 1.
         check_size: Checks the size of the bbolt file.
+        print_notice: Called with a warning for the user.
 
     Returns:
         The cluster version, such as ``3.6``; empty if there is none yet.
@@ -75,7 +77,8 @@ def convert_to_etcd(
     has_segments = require_wal(directory.files, wal_dir).factory.name == DEFAULT_WAL
     temporary = directory.staged_database_path
     with open_member_data_dir(location.name, [f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) as disk:
-        _require_etcd_compatible_entries(_apply_committed_entries(disk))
+        unapplied = _apply_committed_entries(disk)
+        _require_etcd_compatible_entries(unapplied)
         _require_parsable_peer_urls(disk.cluster)
         if disk.consistent_index.index:
             save_raft_snapshot(disk)
@@ -95,6 +98,11 @@ def convert_to_etcd(
         finally:
             directory.files.remove(temporary)
     remove_leftover_twistedetcd_stores(directory)
+    if count := sum(bool(entry.data) for entry in unapplied):
+        print_notice(
+            f"Warning: {count} changes are only in the WAL, and may have been acknowledged. etcd keeps them "
+            "if it rejoins its cluster, but its --force-new-cluster can discard them."
+        )
     return disk.cluster.major_minor_version
 
 

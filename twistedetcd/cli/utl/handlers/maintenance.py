@@ -82,7 +82,12 @@ def run_convert(arguments: ParsedCommandLine) -> None:
     with as_member_owner(data_dir, flags["wal-dir"]):
         if target == ETCD_STORE_NAME:
             series = convert_to_etcd(
-                data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), check_size
+                data_dir,
+                flags["wal-dir"],
+                flags["from"],
+                make_progress_bar(),
+                check_size,
+                arguments.print_notice,
             )
             target = f"{ETCD_STORE_NAME} {series}".strip()
         else:
