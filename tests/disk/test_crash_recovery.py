@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
+from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.disk.harness import WAL_DIRS, CrashScenario
+from tests.disk.harness import WAL_DIRS, CrashScenario, DiskMember
+from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.wal.reading import committed_snapshots
+from twistedetcd.wal.segments import list_segments
 
 SEEDS = int(os.environ.get("SEEDS", "50"))
 
@@ -27,3 +31,14 @@ class CrashRecoveryTests(SynchronousTestCase):
             snapshots += scenario.snapshots
         self.assertGreater(acknowledged, 20 * SEEDS)
         self.assertGreater(snapshots, SEEDS)
+
+    def test_purged_segment_that_a_power_loss_brings_back_hides_no_later_snapshot(self) -> None:
+        files, directory = SimulatedFiles(Random(0)), "/var/lib/one/member/wal"
+        member = DiskMember(files, snapshot_count=10, files_kept=0)
+        member.start()
+        while len(list_segments(files, directory)) < 6:
+            member.put(b"k", bytes(200))
+            member.end_turn()
+        newest = max(committed_snapshots(files, directory))
+        files.remove(f"{directory}/{list_segments(files, directory)[1]}")
+        self.assertEqual(newest, max(committed_snapshots(files, directory)))

@@ -237,7 +237,10 @@ def committed_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
     commit = 0
     crc = None
     names = list_segments(files, directory)
+    sequences = {name.sequence for name in names}
     for name in names:
+        if name.sequence - 1 not in sequences:
+            crc = None  # A purge is not synced, so a power loss can bring back a segment before a gap.
         path = os.path.join(directory, str(name))
         file = files.open(path)
         try:
