@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.members import MembershipScenario
+from tests.simulation.test_voters import opened
 from tests.tiers import quick
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.storage.committer import is_worth_committing
@@ -10,14 +11,15 @@ from twistedetcd.server.storage.committer import is_worth_committing
 
 @quick
 class RuleTests(SynchronousTestCase):
-    def test_batch_waits_only_if_it_is_small_frees_nothing_and_follows_a_recent_commit(self):
-        for batch_bytes, frees_space, seconds, expected in (
-            (256 * 1024 - 1, False, 1.99, False),
-            (256 * 1024, False, 0.0, True),
-            (1, True, 0.0, True),
-            (1, False, 2.0, True),
+    def test_batch_waits_only_if_it_is_small_grows_frees_nothing_and_follows_a_recent_commit(self):
+        for batch_bytes, frees_space, is_growing, seconds, expected in (
+            (256 * 1024 - 1, False, True, 1.99, False),
+            (256 * 1024, False, True, 0.0, True),
+            (1, True, True, 0.0, True),
+            (1, False, False, 0.0, True),
+            (1, False, True, 2.0, True),
         ):
-            self.assertIs(expected, is_worth_committing(batch_bytes, frees_space, seconds))
+            self.assertIs(expected, is_worth_committing(batch_bytes, frees_space, is_growing, seconds))
 
 
 class SmallBatchCase(MembershipScenario):
@@ -39,13 +41,18 @@ class DefaultTests(SmallBatchCase):
         self.put(b"k")
         member.committer.flush()
         self.put(b"k")
-        self.put(b"late")
-        self.run_for(0.3)
+        for _ in range(6):
+            self.put(b"late")
         self.assertGreater(member.pending.operations, 0)
         return member
 
     def test_steady_small_writes_are_committed_every_two_seconds(self):
         self.assertIn(self.count_commits_in_four_seconds_of_puts(), (1, 2, 3))
+
+    def test_batch_is_committed_when_the_writes_pause(self):
+        member = self.leave_a_batch_waiting()
+        self.run_for(0.21)
+        self.assertEqual(0, member.pending.operations)
 
     def test_flush_does_not_wait(self):
         flushed = self.leave_a_batch_waiting().committer.flush()
@@ -55,7 +62,8 @@ class DefaultTests(SmallBatchCase):
     def test_compaction_does_not_wait(self):
         member = self.leave_a_batch_waiting()
         self.request_and_wait(CompactionRequest(revision=member.store.revision))
-        self.run_for(0.3)
+        for _ in range(6):
+            self.put(b"k")
         self.assertFalse(member.pending.removes_records)
 
     def test_waiting_batch_is_not_a_stall(self):
@@ -68,6 +76,21 @@ class DefaultTests(SmallBatchCase):
         self.wait_until_serving()
         self.assertEqual([b"k", b"late"], self.keys())
         self.assertEqual(hashes, self.kv_hashes())
+
+
+@quick
+class KilledFollowerTests(SmallBatchCase):
+    members = 3
+
+    def test_wal_knows_that_all_but_the_last_write_of_a_waiting_batch_are_committed(self):
+        """etcd's ``--force-new-cluster`` discards the entries that neither it nor the backend confirms."""
+        follower = self.followers[0]
+        for _ in range(10):
+            self.put(b"k")
+        committed = self.commit_index(follower)
+        self.crash_and_hold(follower, chance=0.0)
+        with opened(follower, follower.files) as disk:
+            self.assertGreaterEqual(disk.recovered.hard_state.commit, committed - 1)
 
 
 @quick

@@ -506,7 +506,7 @@ class SnapshotTests(WALTestCase):
         ):
             self.reopen(4, 1)
         self.write_without_first_segment()
-        with self.assertRaisesRegex(WALSnapshotError, "The WAL in wal begins at index 33, after index 0"):
+        with self.assertRaisesRegex(WALSnapshotError, "The WAL in wal begins at index 28, after index 0"):
             self.reopen()
 
     def write_without_first_segment(self) -> None:

@@ -1,9 +1,9 @@
 """
 A WAL that appends records to segment files.
 
-Each save is one write and one fsync.  If only the commit index changed, the hard state is buffered until a
-term, vote, membership change, snapshot or new segment is written, because raft can relearn that index.  A
-save that fills a segment completes once the next, preallocated segment is durably renamed.
+Each save is one write and one fsync.  If only the commit index changed, the hard state is buffered until the
+next write, because raft can relearn that index.  A save that fills a segment completes once the next,
+preallocated segment is durably renamed.
 """
 
 from __future__ import annotations
@@ -195,13 +195,10 @@ class SegmentedWAL:
             self._last_index = entries[-1].index
             frames, self._running_crc = encode_records(self._running_crc, ENTRY, encode_entries(entries))
             self.entry_bytes += len(frames)
-        # A leader proposes a membership change only after the previous one has committed.  A member that
-        # forgot that commit would campaign two configurations behind, where its quorum may no longer exist,
-        # or may not overlap with the current one.
-        if term_or_vote_changed or any(entry.type for entry in entries):
-            # After the entries, so that a torn write cannot leave a commit index beyond the end of the log.
-            frames += self._take_hard_state_frame()
-        return self._write_frames(frames)
+        # The commit index goes with every write.  A member that forgot a committed membership change would
+        # campaign in an outdated configuration, and etcd's --force-new-cluster discards entries beyond it.
+        # It follows the entries, so that a torn write cannot leave it beyond the end of the log.
+        return self._write_frames(frames + self._take_hard_state_frame())
 
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None

@@ -37,9 +37,17 @@ class BatchLimits(NamedTuple):
     """Returns whether a small batch may skip intervals."""
 
 
-def is_worth_committing(batch_bytes: int, frees_space: bool, seconds_since_commit: float) -> bool:
-    """Return whether to commit a batch that may wait. After a compaction, operators look at the size."""
-    return batch_bytes >= SMALL_BATCH_BYTES or frees_space or seconds_since_commit >= SMALL_BATCH_SECONDS
+def is_worth_committing(
+    batch_bytes: int, frees_space: bool, is_growing: bool, seconds_since_commit: float
+) -> bool:
+    """
+    Return whether to commit a batch that may wait.
+
+    After a compaction, operators look at the size. And once writes pause, only the backend can record that
+    the last of them were committed, because the WAL buffers that index until its next write.
+    """
+    is_due = batch_bytes >= SMALL_BATCH_BYTES or seconds_since_commit >= SMALL_BATCH_SECONDS
+    return is_due or frees_space or not is_growing
 
 
 @dataclass(slots=True)
@@ -84,6 +92,7 @@ class Committer:
         self._batch_interval_seconds, self._batch_operations_max, self._may_delay = limits
         self._backend_activity = activity
         self._batch_interval_timer = Timer(clock)
+        self._written_bytes_at_interval = 0
         self._abort_reason: Failure | None = None
         self._is_committing = False
         self._are_commits_paused = False
@@ -114,8 +123,13 @@ class Committer:
         batch = self._write_buffer
         if not batch.operations:
             return
+        is_growing = batch.written_bytes != self._written_bytes_at_interval
+        self._written_bytes_at_interval = batch.written_bytes
         seconds = self._clock.seconds() - self._commit_started_at
-        if is_worth_committing(batch.bytes, batch.removes_records, seconds) or not self._may_delay():
+        if (
+            is_worth_committing(batch.bytes, batch.removes_records, is_growing, seconds)
+            or not self._may_delay()
+        ):
             self._start_batch_commit()
 
     def commit_if_batch_full(self) -> None:
