@@ -30,6 +30,17 @@ class ReservationTests(SynchronousTestCase):
         output = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2])
         self.assertEqual(b"False\n", output)
 
+    def test_only_the_last_process_removes_the_file_of_reservations(self) -> None:
+        directory = Path(self.mktemp()).absolute()
+        directory.mkdir()
+        command = [sys.executable, "-uc", "import sys, twistedetcd.testing.ports; print(); sys.stdin.read()"]
+        options = {"env": {**os.environ, "TMPDIR": str(directory)}, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, stdin=subprocess.PIPE, **options) as last:
+            last.stdout.readline()
+            subprocess.run(command, input=b"", check=True, **options)
+            self.assertEqual(1, len(os.listdir(directory)))
+        self.assertEqual([], os.listdir(directory))
+
 
 class ReferenceEtcdTests(SynchronousTestCase):
     def select(self, program) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import os
 import socket
@@ -10,10 +11,30 @@ from contextlib import suppress
 from pathlib import Path
 from random import randrange
 
+
+def _open_reservations() -> int:
+    """Open the file that all test processes share.  Each locks byte 0, which is no port, to keep the file."""
+    path = Path(tempfile.gettempdir(), f"twistedetcd-test-ports-{os.getuid()}")
+    while True:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        fcntl.lockf(descriptor, fcntl.LOCK_SH, 1)
+        if os.fstat(descriptor).st_nlink:
+            atexit.register(_remove_if_unused, path, descriptor)
+            return descriptor
+        os.close(descriptor)  # An exiting process removed the file before this one had its lock.
+
+
+def _remove_if_unused(path: Path, descriptor: int) -> None:
+    try:
+        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except (BlockingIOError, PermissionError):  # POSIX allows either error if another process has a lock.
+        return
+    if os.fstat(descriptor).st_nlink:  # Otherwise the path may name a newer file.
+        path.unlink()
+
+
 _reserved_ports: set[int] = set()
-_reservations = os.open(
-    Path(tempfile.gettempdir(), f"twistedetcd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600
-)
+_reservations = _open_reservations()
 
 
 def reserve_port(port: int) -> bool:
