@@ -20,7 +20,7 @@ from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import run
 from tests.interop.test_doc_procedures import DOCS, section
-from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
+from tests.interop.test_upgrade import unpack_release
 from twistedetcd import __version__
 
 SCRIPTS = Path(__file__).parent
@@ -38,8 +38,7 @@ PACKAGE_FILES = ("LICENSE", "MANIFEST.in", "NOTICE", "README.md", "pyproject.tom
 PACKAGE_DIRECTORIES = ("twisted", "twistedetcd")
 IMAGE_FILES = (".dockerignore", "constraints.txt", "deploy/Dockerfile", "deploy/entrypoint.sh")
 RELEASED_REPOSITORY = "localhost/released"
-"""The name of the last release's image.  Its tag is also the checkout's, until the version is raised."""
-RELEASED_VERSION = "0.6.0"
+"""The name of released images.  The last one's tag is also the checkout's, until the version is raised."""
 PAUSE_PROGRAM = """
 #include <signal.h>
 #include <unistd.h>
@@ -184,15 +183,15 @@ def image() -> Path:
     return cached("image", digest(source_files(*IMAGE_FILES)), build) / "image.tar"
 
 
-def last_release() -> Path:
-    """Return a directory with the last release's ``source`` and ``image.tar``."""
+def release(commit: str) -> Path:
+    """Return a directory with a release's ``source``, and its ``image.tar``, whose tag is its version."""
 
     def build(directory: Path) -> None:
-        paths = (*PACKAGE_FILES, ".dockerignore", "deploy")
-        source = unpack_release(directory / "source", SEVENTH_RELEASE, *paths)
-        export_image(source, f"{RELEASED_REPOSITORY}:{RELEASED_VERSION}", directory)
+        source = unpack_release(directory / "source", commit, ".")
+        [version] = re.findall(r'__version__ = "(.+)"', (source / "twistedetcd/__init__.py").read_text())
+        export_image(source, f"{RELEASED_REPOSITORY}:{version}", directory)
 
-    return cached("release", SEVENTH_RELEASE, build)
+    return cached(f"release-{commit}", commit, build)
 
 
 # Hosts.

@@ -12,14 +12,18 @@ from tests.deploy.kubernetes import CHART, LOGIN, MEMBERS, SECURE, TLS, Kubernet
 from tests.deploy.sandbox import POLL_SECONDS, CommandError, eventually
 from tests.interop.fork_server import ROOT
 from tests.interop.test_doc_procedures import steps_of
+from tests.interop.test_upgrade import RELEASES, SEVENTH_RELEASE
 from twistedetcd import __version__
+
+LAST_RELEASE = RELEASES[-1]
 
 
 class ChangeTests(KubernetesCase):
     """Each test installs a cluster of its own."""
 
     def images(self) -> list[Path]:
-        return [*super().images(), artifacts.last_release() / "image.tar"]
+        released = [artifacts.release(commit) / "image.tar" for commit in (SEVENTH_RELEASE, LAST_RELEASE)]
+        return [*super().images(), *released]
 
     def setUp(self) -> None:
         super().setUp()
@@ -48,7 +52,7 @@ class ChangeTests(KubernetesCase):
     def test_upgrade_from_the_last_release_under_load_keeps_the_quorum_and_all_writes(self) -> None:
         self.etcdctl_flags = (*TLS, *LOGIN)
         self.create_backup_claim()
-        old_chart = artifacts.last_release() / "source" / CHART.relative_to(ROOT)
+        old_chart = artifacts.release(LAST_RELEASE) / "source" / CHART.relative_to(ROOT)
         self.deploy("install", *SECURE, f"image.repository={artifacts.RELEASED_REPOSITORY}", chart=old_chart)
         before, load = self.voters(), self.start_load()
 
@@ -77,10 +81,7 @@ class ChangeTests(KubernetesCase):
         eventually(lambda: "No warnings" in self.etcdctl("check", "cluster"), "the warnings to clear")
 
     def test_image_that_ignores_the_password_variable_still_requires_a_login(self) -> None:
-        image = (
-            f"image.repository={artifacts.RELEASED_REPOSITORY}",
-            f"image.tag={artifacts.RELEASED_VERSION}",
-        )
+        image = (f"image.repository={artifacts.RELEASED_REPOSITORY}", "image.tag=0.6.0")
         self.deploy("install", "replicas=1", "auth.rootPasswordSecret=root", *image)
         self.assertIn("variable ETCD_ROOT_PASSWORD_FILE", self.kubectl("logs", "etcd-0"))
         error = self.assertRaises(CommandError, self.etcdctl, "put", "load/1", "value")
