@@ -169,7 +169,7 @@ def _describe_faults_and_checks(outcome: SimulationResult) -> list[str]:
     if outcome.passed:
         calls, events = outcome.counts["calls"], outcome.counts["events"]
         text.append(
-            f"The cluster recovered. Checked {calls} calls and {events} watch events against these rules:"
+            f"The cluster recovered. All these rules held for {calls} calls and {events} watch events:"
         )
         text += [f"  {rule.value}" for rule in Rule]
     return text
