@@ -27,6 +27,7 @@ from twistedetcd.server.bootstrap import (
     check_backend_lists_member,
     is_member_at_index,
     new_raft,
+    removed_member_ids,
     restore_raft,
 )
 
@@ -93,6 +94,9 @@ class IdentityTests(SynchronousTestCase):
         self.assertEqual([False, True, True, False, False], found)
         self.assertEqual([True, True], [is_member_at_index(n, begin, self.log, 11) for n in (1, 2)])
         self.assertFalse(is_member_at_index(1, Snapshot(), [], 0))
+
+    def test_id_is_removed_only_from_the_index_of_its_removal(self) -> None:
+        self.assertEqual([set(), {5}, {5}], [removed_member_ids(self.log, index) for index in (9, 10, 11)])
 
     def test_advertising_another_members_peer_urls_is_rejected(self) -> None:
         cluster = Cluster(WriteBuffer(MemoryBackend()))

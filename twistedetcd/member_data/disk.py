@@ -81,6 +81,7 @@ from twistedetcd.server.bootstrap import (
     is_member_at_index,
     new_raft,
     read_consistent_index,
+    removed_member_ids,
     restore_raft,
 )
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog
@@ -296,6 +297,7 @@ class MemberDisk:
         try:
             log = [*recovered.changes, *recovered.entries]
             known = is_member_at_index(node_id, self.snapshot, log, self.consistent_index.index)
+            removed_ids = removed_member_ids(log, recovered.hard_state.commit)
         except ConfChangeError as error:
             raise self._wal.inconsistency_error(error) from error
         if known or self.cluster.is_removed(node_id):
@@ -304,7 +306,7 @@ class MemberDisk:
         advertised = self._config.initial_advertise_peer_urls
         # The default URL identifies no member, and a forced new cluster has no other members.
         if advertised != (DEFAULT_PEER_URL,) and not self._config.force_new_cluster:
-            check_advertised_urls(self.cluster, node_id, advertised)
+            check_advertised_urls(self.cluster, node_id, advertised, removed_ids)
             listed = self.cluster.member(node_id)
             if listed is not None and not set(listed.peer_urls) & set(advertised):
                 _log.warn(

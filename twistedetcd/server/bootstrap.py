@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import NamedTuple
 
 from twistedetcd.cluster.members import Cluster, Member
@@ -181,6 +181,17 @@ def is_member_at_index(member_id: int, base: Snapshot, entries: Sequence[Entry],
     return is_present
 
 
+def removed_member_ids(entries: Sequence[Entry], index: int) -> set[int]:
+    """Return the IDs of the members that the entries up to raft ``index`` remove."""
+    return {
+        single.node_id
+        for entry in entries
+        if entry.type and entry.index <= index
+        for single in decode_conf_change(entry).as_v2().changes
+        if single.type == ConfChangeType.REMOVE_NODE
+    }
+
+
 def check_backend_lists_member(cluster: Cluster, member_id: int) -> None:
     """
     Check that the backend's membership includes the member that owns the WAL.
@@ -198,17 +209,20 @@ def check_backend_lists_member(cluster: Cluster, member_id: int) -> None:
         )
 
 
-def check_advertised_urls(cluster: Cluster, member_id: int, advertised: Sequence[str]) -> None:
+def check_advertised_urls(
+    cluster: Cluster, member_id: int, advertised: Sequence[str], removed_ids: Container[int] = ()
+) -> None:
     """
     Raise `MemberError` if the advertised peer URLs belong to a member other than the data's owner.
 
     Otherwise the owner could run, and vote, twice. Nothing is checked if ``advertised`` is empty.
+    The URLs of ``removed_ids`` are free: after an offline recovery, only the WAL has their removal.
     """
     local_member = cluster.member(member_id)
     if local_member is None or set(local_member.peer_urls) & set(advertised):
         return
     for member in cluster.members:
-        if are_equivalent_urls(member.peer_urls, advertised):
+        if member.id not in removed_ids and are_equivalent_urls(member.peer_urls, advertised):
             raise MemberError(
                 f"the data belongs to member {member_id:x}, at {','.join(local_member.peer_urls)}, and "
                 f"--initial-advertise-peer-urls says that this is member {member.id:x}: is it the data of "

@@ -15,7 +15,7 @@ from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member
 from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
 from twistedetcd.conventions.membership_notes import MembershipNotes
-from twistedetcd.errors import DataMissingError
+from twistedetcd.errors import DataMissingError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import write_membership_notes
 from twistedetcd.member_data.wal_selection import raise_deferred_failure
@@ -114,6 +114,15 @@ class RecoverTests(HistoryCase):
             self.note_seed(directories, seed)
             self.assertIn(f"With --yes {directory} becomes", self.run_successfully("recover", *directories))
         self.assertIn("they join it.", self.run_successfully("recover", "--yes", *directories))
+
+    def test_only_a_recovered_member_may_take_the_address_of_another(self):
+        directory = self.restore_member(1)
+        moved = [f"--data-dir={directory}", *member_flags(2)]
+        with self.assertRaisesRegex(MemberError, "another member"), open_member_data_dir("lmdb", moved):
+            pass
+        self.run_successfully("recover", "--yes", directory)
+        with open_member_data_dir("lmdb", moved) as disk:
+            self.assertEqual("m1", disk.cluster.member(disk.identity.node_id).name)
 
     def test_longer_log_wins_against_a_seed(self):
         directories = self.restore_cluster()
