@@ -127,9 +127,9 @@ class Members:
         client, peer = free_ports(2)
         self.ports[name] = Ports(client, peer, self._proxied(name, peer))
 
-    def change_peer_ports(self) -> None:
+    def change_peer_ports(self, unused_ports=None) -> None:
         """Give every member a new peer port in all flags; the members must be stopped, and have no proxy."""
-        for name, port in zip(self.ports, free_ports(len(self.ports)), strict=True):
+        for name, port in zip(self.ports, unused_ports or free_ports(len(self.ports)), strict=True):
             old_url = self.peer_url(name)
             self.ports[name] = Ports(self.ports[name].client, peer=port, advertised=port)
             self.initial_cluster_flag = self.initial_cluster_flag.replace(old_url, self.peer_url(name))

@@ -159,6 +159,7 @@ class ProcedureTests(SynchronousTestCase):
             return text.replace("chown etcd", "chown $UID").replace("systemctl restart etcd", "restart")
 
         heading = "The root password is lost"
+        restriction = "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME=app.test\n"  # would reject the certificate
         *create, restart, passwd = (localize(command) for command, _ in steps_of("emergencies.md", heading))
         [added] = re.findall(r"(?s)```ini\n(.*?) *```", section(DOCS / "emergencies.md", heading))
         ctl = "twistedetcdctl --endpoints=127.0.0.1:2379"
@@ -167,7 +168,7 @@ class ProcedureTests(SynchronousTestCase):
                 *quiet("home=$PWD", RESTART_FUNCTION, "echo lost > root-password"),
                 save("$home/settings", MEMBER_WITH_PASSWORD),
                 *quiet(restart, f"{ctl} --user=root:lost put color blue", *create),
-                save("$home/settings", MEMBER_WITH_PASSWORD + localize(added)),
+                save("$home/settings", MEMBER_WITH_PASSWORD + restriction + localize(added)),
                 *quiet(restart, f"yes new | {passwd}", "rm rescue.*"),
                 save("$home/settings", MEMBER_WITH_PASSWORD),
                 *quiet(restart, f"{ctl} --user=root:lost get color 2>&1 | grep 'authentication failed'"),

@@ -80,7 +80,8 @@ class Emergencies:
     def test_cluster_survives_every_emergency(self):
         self.start_cluster()
         steps = [self.undo_a_change, self.verify_the_backup, self.lose_one_member, self.fill_a_disk]
-        steps += [self.change_all_addresses]  # early, to show that the later restores still work
+        # These come early, to show that the later restores still work.
+        steps += [self.change_all_addresses, self.exchange_addresses]
         if self.is_auto:
             steps += [self.damage_a_wal, self.lose_all_members, self.restore_an_earlier_state]
         steps += [self.disagree, self.lose_the_quorum, self.restore_a_snapshot_file]
@@ -243,19 +244,27 @@ class Emergencies:
         server.start()
         self.rejoin("m1", "m3")
 
-    def change_all_addresses(self):
+    def exchange_addresses(self):
+        first, *others = (ports.peer for ports in self.members.ports.values())
+        self.change_all_addresses(reused_ports=[*others, first])
+
+    def change_all_addresses(self, reused_ports=None):
         members = self.members
+        value = f"by m1 at {members.peer_url('m1')}"
         members["m1"].stop()
         with self.connect("m2") as client:
-            eventually(lambda: client.put("missed", "by m1"), "a put")
+            eventually(lambda: client.put("missed", value), "a put")
         for name in NAMES[1:]:
             members[name].stop()
         members.change_peer_ports()
+        if reused_ports:
+            members.change_peer_ports(reused_ports)
         plan = self.utl("recover", *(members[name].data for name in NAMES))
         [newest] = [name for name in NAMES if f"With --yes {members[name].data} " in plan]
         self.utl("recover", members[newest].data, "--yes")
-        members[newest].start()
-        [(update, _)] = steps_of("emergencies.md", "All members have new addresses")
+        flags = ["--force-new-cluster"] if reused_ports else []
+        members[newest].start(*flags)
+        *_, (update, _) = steps_of("emergencies.md", "All members have new addresses")
         update = update.replace("https://10.0.1.1:2380", members.peer_url(newest))
         endpoints = ",".join(members[name].endpoint for name in NAMES)
         update = update.replace("twistedetcdctl", f"{script('twistedetcdctl')} --endpoints={endpoints}")
@@ -269,7 +278,7 @@ class Emergencies:
             {members.peer_url(name) for name in NAMES},
             {one.peerURLs[0] for one in members.members().values()},
         )
-        self.assertEqual("missed\nby m1\n", self.ctl("get", "missed"))
+        self.assertEqual(f"missed\n{value}\n", self.ctl("get", "missed"))
 
     def lose_all_members(self, *flags):
         self.ctl("backup", "now")
