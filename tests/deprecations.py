@@ -12,6 +12,7 @@ import warnings
 from collections import defaultdict
 from contextlib import suppress
 from importlib import metadata
+from importlib.util import find_spec
 from pathlib import Path
 
 from cryptography.utils import CryptographyDeprecationWarning
@@ -33,6 +34,8 @@ def has_pinned_versions(constraints, installed_version=metadata.version):
 
 
 def are_deprecations_errors():
+    if Path(find_spec("twistedetcd").origin).resolve().parents[1] != ROOT.resolve():
+        return False  # Some tests run on an earlier release, whose warnings can no longer be fixed.
     return bool(os.environ.get("DEPRECATIONS_ARE_ERRORS")) or (
         sys.implementation.name == "cpython"
         and sys.version_info < FIRST_UNPINNED_PYTHON
