@@ -257,13 +257,12 @@ class Emergencies:
         for name in NAMES[1:]:
             members[name].stop()
         members.change_peer_ports()
-        if reused_ports:
+        if reused_ports:  # The first change has freed them.
             members.change_peer_ports(reused_ports)
         plan = self.utl("recover", *(members[name].data for name in NAMES))
         [newest] = [name for name in NAMES if f"With --yes {members[name].data} " in plan]
         self.utl("recover", members[newest].data, "--yes")
-        flags = ["--force-new-cluster"] if reused_ports else []
-        members[newest].start(*flags)
+        members[newest].start()
         *_, (update, _) = steps_of("emergencies.md", "All members have new addresses")
         update = update.replace("https://10.0.1.1:2380", members.peer_url(newest))
         endpoints = ",".join(members[name].endpoint for name in NAMES)
