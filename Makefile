@@ -31,6 +31,8 @@ REACTORS := epoll poll select asyncio
 # The linter of the console's JavaScript. npm installs it, using the Node.js of the interop extra.
 BIOME_VERSION := 2.6.11
 BIOME := $(VENV)/biome-$(BIOME_VERSION)
+# npm would leave this cache in the temporary directory.
+export NODE_DISABLE_COMPILE_CACHE := 1
 # Without a path, it searches the whole checkout, and fails on the lock of a running trial, a dangling symlink.
 CONSOLE_SCRIPTS := twistedetcd/api/http/console/static
 

@@ -314,7 +314,9 @@ class SeaweedFSMixin:
         flags += ["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
         flags += ["-volume.preStopSeconds=0", *(f"-{name}={port}" for name, port in self.ports.items())]
         with (self.home / "log").open("ab") as log:
-            self.weed = subprocess.Popen(["weed", "server", *flags], cwd=self.home, stdout=log, stderr=log)
+            self.weed = subprocess.Popen(
+                ["weed", "-logtostderr", "server", *flags], cwd=self.home, stdout=log, stderr=log
+            )
         self.addCleanup(self.stop_s3)
         client = boto3.Session().client("s3", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
 

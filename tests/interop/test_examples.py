@@ -12,6 +12,7 @@ import sys
 import urllib.parse
 import urllib.request
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
@@ -38,7 +39,11 @@ class Browser:
         if shutil.which("chromedriver") is None:
             raise SkipTest("needs chromedriver and Chromium: Debian's packages chromium-driver and chromium")
         [port] = free_ports(1)
-        driver = subprocess.Popen(["chromedriver", f"--port={port}"], stdout=subprocess.PIPE, text=True)
+        # Chromium leaves its profile and a socket behind, and the paths of mktemp are too long for a socket.
+        environment = {**os.environ, "TMPDIR": test.enterContext(TemporaryDirectory())}
+        driver = subprocess.Popen(
+            ["chromedriver", f"--port={port}"], stdout=subprocess.PIPE, text=True, env=environment
+        )
         test.addCleanup(driver.wait, STOP_SECONDS_MAX)
         test.addCleanup(driver.terminate)
         assert driver.stdout is not None
