@@ -18,6 +18,7 @@ from tests.interop.test_upgrade import (
     EIGHTH_RELEASE,
     FIFTH_RELEASE,
     LINK,
+    NINTH_RELEASE,
     RELEASES,
     ROOT,
     RUN,
@@ -69,6 +70,9 @@ class SingleMemberTests(SynchronousTestCase):
 
     def test_encrypted_backup_of_0_7_0_is_restored(self):
         self.assert_encrypted_backup_is_restored(EIGHTH_RELEASE)
+
+    def test_encrypted_backup_of_0_8_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(NINTH_RELEASE)
 
     def assert_encrypted_backup_is_restored(self, release):
         target = Path(self.mktemp()).absolute()

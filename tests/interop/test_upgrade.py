@@ -42,7 +42,7 @@ from twistedetcd.pb.rpc_pb2 import (
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
 FIFTH_RELEASE, SIXTH_RELEASE, SEVENTH_RELEASE = "819faa84", "c8acc0ad", "b249bb13"
-EIGHTH_RELEASE = "5c9fa132"
+EIGHTH_RELEASE, NINTH_RELEASE = "5c9fa132", "843f61b8"
 RELEASES = (
     FIRST_RELEASE,
     SECOND_RELEASE,
@@ -52,6 +52,7 @@ RELEASES = (
     SIXTH_RELEASE,
     SEVENTH_RELEASE,
     EIGHTH_RELEASE,
+    NINTH_RELEASE,
 )
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
@@ -404,3 +405,9 @@ class EighthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.7.0."""
 
     release = EIGHTH_RELEASE
+
+
+class NinthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.8.0."""
+
+    release = NINTH_RELEASE
