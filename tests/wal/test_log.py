@@ -715,6 +715,18 @@ class ErrorHandlingTests(WALTestCase):
         self.assertFalse(self.disk.exists("wal/0.tmp"))
         self.failureResultOf(wal.save(None, [entry(2, size=5000)]), OSError)
 
+    def test_disk_that_was_full_during_preallocation_does_not_fail_a_later_rotation(self) -> None:
+        wal = self.create()
+        self.disk.capacity_bytes = self.disk.used_bytes
+        self.save(wal, entry(1))
+        self.assertFalse(self.disk.exists("wal/0.tmp"))
+        self.disk.capacity_bytes = None
+        self.save(wal, entry(2, size=5000))
+        self.save(wal, entry(3))
+        self.assertEqual(2, len(self.segments()))
+        wal.close()
+        self.assertEqual([1, 2, 3], [log_entry.index for log_entry in self.read().entries])
+
     def _raise_enospc(self) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -164,7 +164,7 @@ class SegmentPreallocator:
         return 0 if self.is_idle or isinstance(self._preallocation_result, Failure) else self._segment_bytes
 
     def prepare(self) -> None:
-        """Start preallocating a segment.  `take` reports any failure."""
+        """Start preallocating a segment.  If that fails, `take` tries once more."""
         assert self.is_idle, "a segment is already being preallocated"
         self.is_idle = False
         path = os.path.join(self._directory, f"{self._preallocated_segment_count % 2}.tmp")
@@ -178,17 +178,19 @@ class SegmentPreallocator:
 
         Raises:
             WALClosedError: The WAL was closed first.
-            OSError: Preallocation failed.
+            OSError: Preallocation failed just now.
         """
         assert self._preallocation_waiter is None, "take() is already waiting for a segment"
         result, self._preallocation_result = self._preallocation_result, None
-        if result is None:
-            self._preallocation_waiter = Deferred()
-            return self._preallocation_waiter
-        if isinstance(result, Failure):
-            return fail(result)
-        self.is_idle = True
-        return succeed(result)
+        if not (result is None or isinstance(result, Failure)):
+            self.is_idle = True
+            return succeed(result)
+        self._preallocation_waiter = waiter = Deferred[IFile]()
+        if result is not None:
+            # The failure may be days old.  A disk that has space again must not stop the member.
+            self.is_idle = True
+            self.prepare()
+        return waiter
 
     def close(self) -> None:
         """Stop preallocating.  The temporary file is deleted when the WAL is next opened."""
