@@ -21,6 +21,7 @@ MEAN_FAULT_INTERVALS_SECONDS = (0.7, 2.0, 3.0, 6.0)
 """The choices for the mean interval between faults; each seed picks one."""
 FAULT_KIND_SUBSET_THRESHOLD = 5
 """With more fault kinds than this, each seed uses a random subset, since faults can mask each other."""
+EXCEEDED_QUOTA_BYTES = 1
 
 FaultCleanup = Callable[[], None]
 
@@ -292,9 +293,11 @@ def exceed_quota(nemesis: Nemesis) -> FaultCleanup:
     machine = nemesis.choose_target_machine()
     if machine.process is None or machine.process.assembly is None:
         return _no_op_cleanup
-    machine.note("has reached its quota")
     quota = machine.process.assembly.member.quota
-    before, quota.bytes_max = quota.bytes_max, 1
+    if quota.bytes_max == EXCEEDED_QUOTA_BYTES:
+        return _no_op_cleanup  # the end of this fault would otherwise restore the lowered quota
+    machine.note("has reached its quota")
+    before, quota.bytes_max = quota.bytes_max, EXCEEDED_QUOTA_BYTES
 
     def end_fault() -> None:
         quota.bytes_max = before

@@ -129,13 +129,21 @@ class MembershipOperator:
 
     async def _disarm_alarms(self) -> None:
         """Disarm all alarms; a member raises its alarm again if the cause persists."""
+        # Even a healthy cluster can refuse a call: a member that has restarted does not know our token.
+        for _ in range(REQUEST_ATTEMPTS_MAX):
+            if await self._try_to_disarm_alarms():
+                return
+            await self._caller.pause(RETRY_DELAY_SECONDS)
+
+    async def _try_to_disarm_alarms(self) -> bool:
         response = await self._send_request_with_retries(AlarmRequest())
-        if isinstance(response, AlarmResponse):
-            for alarm in response.alarms:
-                disarm = AlarmRequest(
-                    action=AlarmRequest.DEACTIVATE, alarm=alarm.alarm, memberID=alarm.memberID
-                )
-                await self._send_request_with_retries(disarm)
+        if not isinstance(response, AlarmResponse):
+            return False
+        for alarm in response.alarms:
+            disarm = AlarmRequest(action=AlarmRequest.DEACTIVATE, alarm=alarm.alarm, memberID=alarm.memberID)
+            if not isinstance(await self._send_request_with_retries(disarm), AlarmResponse):
+                return False
+        return True
 
     async def _add_or_remove_member(self) -> None:
         members = await self._reconcile_membership()
