@@ -283,7 +283,7 @@ def serve_sliced_read(
             reading = member.continue_long_read(response, requests, call, restart, is_inspection)
             outcome = Deferred()
             reading.addBoth(_report_read_outcome, outcome)
-            call.on_cancelled = partial(_cancel_abandoned_read, reading, call.on_cancelled)
+            cancel_if_abandoned(call, reading)
             respond_from_deferred(call, reading, call.reply_in_parts)
             reading.addCallback(_drop_retry_if_done, call)
     if call.done:
@@ -324,9 +324,13 @@ def _restart_unauthenticated_read(
     return read()
 
 
-def _cancel_abandoned_read(reading: Deferred[Any], previous_callback: Callable[[], None] | None) -> None:
-    """Cancel an abandoned read, then run the previous cancellation callback."""
-    reading.cancel()
+def cancel_if_abandoned(call: ServerCall, work: Deferred[Any]) -> None:
+    """Cancel ``work`` if the client gives up. An interceptor's cancellation callback still runs."""
+    call.on_cancelled = partial(_cancel_abandoned_work, work, call.on_cancelled)
+
+
+def _cancel_abandoned_work(work: Deferred[Any], previous_callback: Callable[[], None] | None) -> None:
+    work.cancel()
     if previous_callback is not None:
         previous_callback()
 

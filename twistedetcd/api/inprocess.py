@@ -123,13 +123,15 @@ class LocalCalls:
         """Perform a linearizable read as a single-operation transaction."""
         return await self.txn(TxnRequest(success=[RequestOp(request_range=request)]))
 
-    async def grant(self, ttl_seconds: int) -> int:
-        """Grant a lease and return its ID; raise `EtcdError` if it is rejected."""
-        return (
-            await self._call_unary_handler(
-                self._lease_api.grant, LeaseGrantRequest(TTL=ttl_seconds), LeaseGrantResponse
-            )
-        ).ID
+    def new_lease_id(self) -> int:
+        """Return an ID for `grant`. Knowing it beforehand, a caller can revoke a grant that it cancels."""
+        return self.member.intake.new_request_id()
+
+    def grant(self, lease: int, ttl_seconds: int) -> Deferred[LeaseGrantResponse]:
+        """Grant a lease; raise `EtcdError` if that is rejected."""
+        return self._call_unary_handler(
+            self._lease_api.grant, LeaseGrantRequest(ID=lease, TTL=ttl_seconds), LeaseGrantResponse
+        )
 
     def revoke(self, lease: int) -> Deferred[LeaseRevokeResponse]:
         """Revoke a lease; raise `EtcdError` if that is rejected."""

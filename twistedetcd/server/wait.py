@@ -36,14 +36,29 @@ class ClientWaiter(Waiter, Protocol):
         """The connection, among whose writes this one keeps its place."""
 
 
-class DeferredWaiter:
-    """A `ClientWaiter` whose Deferred ``response`` fires with the encoded response or an `EtcdError`."""
+def cancellation_error() -> EtcdError:
+    """Return the error that completes a cancelled call, which interceptors and channels keep until then."""
+    return EtcdError.told(Code.CANCELLED, "context canceled")
 
-    done = False
+
+class DeferredWaiter:
+    """
+    A `ClientWaiter` whose Deferred ``response`` fires with the encoded response or an `EtcdError`.
+
+    Args:
+        call: The call for which the request is made, if its cancellation applies to the request.
+    """
+
     connection = None
 
-    def __init__(self) -> None:
+    def __init__(self, call: ClientWaiter | None = None) -> None:
+        self._call = call
         self.response: Deferred[bytes] = Deferred()
+
+    @property
+    def done(self) -> bool:
+        """Whether the call has ended."""
+        return self._call is not None and self._call.done
 
     def reply(self, message: bytes) -> None:
         """Fire ``response`` with the encoded response."""

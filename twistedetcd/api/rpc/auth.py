@@ -112,7 +112,7 @@ class AuthAPI:
                 raise AuthNotEnabledError
             revision = self._auth_store.revision
             await self._check_password(call, name, password)
-            response = await self._authorizer.identity.tokens.log_in(name)
+            response = await self._authorizer.identity.tokens.log_in(name, call)
             if revision == self._auth_store.revision:
                 return response
             # The password may have been changed since it was checked.
@@ -149,7 +149,9 @@ class AuthAPI:
         self, kind: str, call: ServerCall, raw: bytes, request: Any
     ) -> bytes:
         await self._member.clustering.capabilities.check(kind)
-        reply = DeferredWaiter()
+        if call.done:
+            raise CancelledError  # while the member waited for its peers
+        reply = DeferredWaiter(call)
         self._authorizer.propose(kind, raw, request, call, reply)
         return await reply.response
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred
+from twistedetcd.api.calls import build_unary_method, cancel_if_abandoned, respond_from_deferred
 from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.urls import parse_peer_urls
@@ -86,11 +86,13 @@ class ClusterAPI:
         token = terms.token if terms is not None and self._authorizer.auth.enabled else None
         promoted = self._member.clustering.membership.promote(request.ID, token)
         response = rpc_pb2.MemberPromoteResponse()
+        cancel_if_abandoned(call, promoted)
         respond_from_deferred(
             call, promoted.addCallback(lambda members: self._encode_members_response(response, members))
         )
 
     def _respond_with_members(self, call: ServerCall, changed: Deferred[None], response: Any) -> None:
+        cancel_if_abandoned(call, changed)
         respond_from_deferred(
             call,
             changed.addCallback(

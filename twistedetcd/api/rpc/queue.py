@@ -89,7 +89,12 @@ class Candidate:
         """
         if self.lease:
             return await self._join_and_wait(value)
-        self.lease = await self._local_calls.grant(DEFAULT_LEASE_TTL_SECONDS)
+        self.lease = self._local_calls.new_lease_id()
+        try:
+            await self._until_cancelled(self._local_calls.grant(self.lease, DEFAULT_LEASE_TTL_SECONDS))
+        except CancelledError:
+            await _clean_up(self._local_calls.revoke(self.lease))  # Raft may have the grant already.
+            raise
         try:
             return await self._join_and_wait(value)
         except (CancelledError, EtcdError):
@@ -163,7 +168,7 @@ class Candidate:
         return response if kvs and kvs[0].create_revision == self.revision else None
 
     async def _until_cancelled(self, step: Deferred[ResultT]) -> ResultT:
-        """Wait for a step that `cancel` ends. A write that still waits for its turn is then dropped."""
+        """Wait for a step that `cancel` ends. A write that still waits on this member is then dropped."""
         self._cancellable_step = step
         if self._is_cancelled:
             step.cancel()

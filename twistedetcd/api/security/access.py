@@ -25,8 +25,9 @@ from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyE
 from twistedetcd.interfaces import Work
 from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.wait import ClientWaiter
+from twistedetcd.server.wait import ClientWaiter, cancellation_error
 from twistedetcd.util.work import SliceBudget
 
 PermissionCheck: TypeAlias = Callable[[Caller], None]
@@ -160,10 +161,17 @@ class Access:
         if not self.auth.enabled:
             propose(kind, raw, message, waiter)
             return
+        was_done = call.done
+
+        def proceed(caller: Caller | None) -> None:
+            if call.done and not was_done and kind not in OVERLOAD_EXEMPT_KINDS:
+                raise cancellation_error()  # while the member waited for a leader to catch up with
+            propose(kind, raw, message, waiter, caller)
+
         self.admit(
             call,
             lambda caller: self._check_proposal_permissions(kind, caller, message, check),
-            lambda caller: propose(kind, raw, message, waiter, caller),
+            proceed,
             partial(fail_with_etcd_error, waiter),
         )
 

@@ -17,7 +17,7 @@ class Tokens(Protocol):
     def caller(self, token: str) -> Caller | None:
         """Return a token's user, or ``None`` if it is invalid or expired."""
 
-    def log_in(self, name: str) -> Deferred[bytes]:
+    def log_in(self, name: str, call: ServerCall | None = None) -> Deferred[bytes]:
         """Issue a token to an authenticated user; fire with the ``AuthenticateResponse``."""
 
     def stop(self) -> None:

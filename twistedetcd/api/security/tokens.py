@@ -23,6 +23,7 @@ from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import MemberError, VerifyOnlyError
 from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
 from twistedetcd.util.timer import Timer
@@ -105,12 +106,12 @@ class SimpleTokens:
             self._callers_by_token.pop(_offset_token_index(token, -1), None)
             sessions.invalidate(token)
 
-    def log_in(self, name: str) -> Deferred[bytes]:
+    def log_in(self, name: str, call: ServerCall | None = None) -> Deferred[bytes]:
         """Issue a token and replicate it through Raft."""
         letters = string.ascii_letters
         prefix = "".join([letters[self._randrange(len(letters))] for _ in range(TOKEN_PREFIX_LENGTH)])
         request = InternalAuthenticateRequest(name=name, simple_token=prefix)
-        reply = DeferredWaiter()
+        reply = DeferredWaiter(call)
         self._member.intake.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
         return reply.response.addCallback(
             lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response))
@@ -208,7 +209,7 @@ class SignedTokens:
             return None
         return None if self._wall_clock() < not_before else (Caller(name, int(revision)), expires)
 
-    def log_in(self, name: str) -> Deferred[bytes]:
+    def log_in(self, name: str, call: ServerCall | None = None) -> Deferred[bytes]:
         """
         Issue a signed JWT for the user ``name``.
 

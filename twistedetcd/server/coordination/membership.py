@@ -11,9 +11,10 @@ import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.reconfig import (
@@ -227,7 +228,12 @@ class Membership:
         self._conf_change_waiters[change.id] = self._clock.seconds() + self._change_timeout_seconds, done
         self._intake.proposals.add_conf_change(change)
         self._intake.schedule_raft_flush()
-        return done
+        return done.addErrback(self._withdraw_if_cancelled, change.id)
+
+    def _withdraw_if_cancelled(self, failure: Failure, change_id: int) -> Failure:
+        if failure.check(CancelledError):
+            self._intake.proposals.cancel_conf_change(change_id)
+        return failure
 
     def expire(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:
         """Fail the pending membership changes whose deadline has passed."""
