@@ -275,6 +275,55 @@ class ProcessTests(SynchronousTestCase):
             "-Wignore::DeprecationWarning",
         )
 
+    def test_process_that_ends_after_a_failed_or_interrupted_wait_leaves_no_key(self):
+        self.python(
+            """
+            import asyncio, os, signal, threading
+            import twistedetcd.client.client, twistedetcd.client.timed_wait
+            twistedetcd.client.client.LEASE_REVOKE_TIMEOUT_SECONDS = 30  # for a busy machine
+            twistedetcd.client.timed_wait.OVERTIME_SECONDS_MAX = 30
+            from twistedetcd import aio, prefix, sync
+            from twistedetcd.testing.server import temporary_member
+
+            def interrupt_once_queued():
+                def interrupt():
+                    with client.watch(*prefix(""), revision=revision + 1) as watch:
+                        watch.next()
+                    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+                threading.Thread(target=interrupt).start()
+
+            async def campaign_and_close():
+                async with aio.connect(member.url) as own:
+                    await own.election("L").campaign("")
+
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            with temporary_member() as member, sync.connect(member.url) as client:
+                aio_slots = aio.connect(member.url).semaphore("S", 1)
+                held = client.lock("L").acquire(), client.semaphore("S", 1).acquire()
+                for wait, error in [
+                    (lambda: client.lock("L").acquire(0.05), TimeoutError),
+                    (lambda: client.election("L").campaign("", 0.2), TimeoutError),
+                    (lambda: asyncio.run(aio_slots.acquire(0.05)), TimeoutError),
+                    (lambda: client.lock("L").acquire(), KeyboardInterrupt),
+                    (lambda: client.semaphore("S", 1).acquire(), KeyboardInterrupt),
+                    (lambda: asyncio.run(campaign_and_close()), KeyboardInterrupt),
+                ]:
+                    revision = client.range("a").header.revision
+                    if not os.fork():
+                        try:
+                            if error is KeyboardInterrupt:
+                                interrupt_once_queued()
+                            wait()
+                        except error:
+                            os._exit(0)
+                        finally:
+                            os._exit(1)
+                    assert os.wait()[1] == 0
+                    assert client.range(*prefix("")).count == len(held), wait.__code__
+        """,
+            "-Wignore::DeprecationWarning",
+        )
+
     def test_importing_a_client_loads_neither_tls_nor_yaml_nor_bcrypt(self):
         self.python("""
             import sys

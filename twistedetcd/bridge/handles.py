@@ -16,6 +16,7 @@ from typing import Generic, Self, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twistedetcd.bridge.acquisition import AcquisitionJob
 from twistedetcd.bridge.methods import ClientMethods
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
@@ -28,7 +29,7 @@ from twistedetcd.client.mirror import Mirror
 from twistedetcd.client.ownership import AcquireAttempt
 from twistedetcd.client.queue import Holder
 from twistedetcd.client.stm import Transaction
-from twistedetcd.client.txn import EventKind, range_of, watch_filters
+from twistedetcd.client.txn import EventKind, as_bytes, range_of, watch_filters
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.client.watch import Watch
 from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError, StoppedError
@@ -335,18 +336,19 @@ class BaseLock:
     def _acquire(self, timeout: float | None) -> ReactorJob[HeldLock]:
         lock = self._get_reactor_lock()
         attempt = lock._ownership.begin_attempt()
-        return ReactorJob(
+        return AcquisitionJob(
             self._get_client_session().thread,
-            lambda: lock._wait_until_held(attempt, timeout),
+            partial(lock._wait_until_held, attempt, timeout),
             partial(_undo_lock_attempt, attempt),
+            timeout,
         )
 
     def _try_acquire(self) -> ReactorJob[HeldLock | None]:
         lock = self._get_reactor_lock()
         attempt = lock._ownership.begin_attempt()
-        return ReactorJob(
+        return AcquisitionJob(
             self._get_client_session().thread,
-            lambda: lock._acquire(attempt, wait=False),
+            lambda on_lease: lock._acquire(attempt, wait=False, on_lease=on_lease),
             partial(_undo_lock_attempt, attempt),
         )
 
@@ -362,16 +364,18 @@ class BaseElection:
 
     def _make_try_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership | None]:
         election = self._get_reactor_election()
-        return ReactorJob(
+        return AcquisitionJob(
             self._get_client_session().thread,
-            lambda: election._campaign_if_vacant(value),
+            partial(election._campaign_if_vacant, value),
             _release_holder_in_background,
         )
 
     def _make_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership]:
         election = self._get_reactor_election()
-        return ReactorJob(
-            self._get_client_session().thread, lambda: election.campaign(value), _release_holder_in_background
+        return AcquisitionJob(
+            self._get_client_session().thread,
+            lambda on_lease: election._campaign_until_elected(as_bytes(value, "a value"), on_lease),
+            _release_holder_in_background,
         )
 
     def _create_leader_change_queue(self) -> CrossThreadBatchQueue[KeyValue]:

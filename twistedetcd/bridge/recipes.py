@@ -6,13 +6,14 @@ from collections.abc import Iterable
 from functools import partial
 from types import FrameType
 
+from twistedetcd.bridge.acquisition import AcquisitionJob
 from twistedetcd.bridge.handles import BaseLockOrLeadershipHandle
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
 from twistedetcd.client.recipes.job_queue import Job
 from twistedetcd.client.recipes.registration import Registration
-from twistedetcd.client.recipes.semaphore import HeldSemaphore
+from twistedetcd.client.recipes.semaphore import HeldSemaphore, _SlotWait
 from twistedetcd.pb.rpc_pb2 import RequestOp
 
 
@@ -78,13 +79,19 @@ class BaseSemaphore:
         )
 
     def _acquire(self, timeout: float | None) -> ReactorJob[HeldSemaphore]:
-        acquire = partial(self._get_reactor_semaphore().acquire, timeout)
-        return ReactorJob(self._get_client_session().thread, acquire, HeldSemaphore.release_in_background)
+        semaphore = self._get_reactor_semaphore()
+        return AcquisitionJob(
+            self._get_client_session().thread,
+            lambda on_lease: _SlotWait(semaphore, on_lease).start(timeout),
+            HeldSemaphore.release_in_background,
+            timeout,
+        )
 
     def _try_acquire(self) -> ReactorJob[HeldSemaphore | None]:
-        return ReactorJob(
+        semaphore = self._get_reactor_semaphore()
+        return AcquisitionJob(
             self._get_client_session().thread,
-            self._get_reactor_semaphore().try_acquire,
+            lambda on_lease: _SlotWait(semaphore, on_lease)._acquire(wait=False),
             lambda held: None if held is None else held.release_in_background(),
         )
 

@@ -248,6 +248,10 @@ class ReactorJob(Generic[ResultT]):
         if not self._is_detached:
             self.thread.submit(self._cancel_in_reactor)
 
+    def make_cleanup_job(self) -> ReactorJob[None] | None:
+        """Return a job that a blocking caller waits for after `cancel`, in case its process then ends."""
+        return None
+
     def _cancel_in_reactor(self) -> None:
         if self._function_deferred is not None:
             self._function_deferred.cancel()

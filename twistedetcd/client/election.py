@@ -11,9 +11,11 @@ from twisted.internet.defer import Deferred
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     Holder,
+    LeaseObserver,
     acquire_lock_if_free,
     call_with_retries,
     enqueue_and_wait_until_first,
+    ignore_lease,
 )
 from twistedetcd.client.txn import as_bytes, put
 from twistedetcd.client.waiting import EnterableDeferred
@@ -80,8 +82,11 @@ class Election:
         campaigning = self._campaign_until_elected(as_bytes(value, "a value"))
         return EnterableDeferred(Deferred.fromCoroutine(campaigning))
 
-    async def _campaign_until_elected(self, value: bytes) -> Leadership:
+    async def _campaign_until_elected(
+        self, value: bytes, on_lease: LeaseObserver = ignore_lease
+    ) -> Leadership:
         lease = await self._client.lease(self._lease_ttl_seconds)
+        on_lease(lease)
         try:
             position = await lease.during(
                 enqueue_and_wait_until_first(self._client, self._election_name, value, lease)
@@ -91,9 +96,10 @@ class Election:
             raise
         return Leadership(self._client, position, lease)
 
-    async def _campaign_if_vacant(self, value: str | bytes) -> Leadership | None:
+    async def _campaign_if_vacant(self, value: str | bytes, on_lease: LeaseObserver) -> Leadership | None:
         value, position = as_bytes(value, "a value"), None
         lease = await self._client.lease(self._lease_ttl_seconds)
+        on_lease(lease)
         try:
             position = await lease.during(
                 acquire_lock_if_free(self._client, self._election_name, lease, value)

@@ -16,8 +16,10 @@ from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     CandidateQueuePosition,
     Holder,
+    LeaseObserver,
     acquire_lock_if_free,
     enqueue_and_wait_until_first,
+    ignore_lease,
 )
 from twistedetcd.client.timed_wait import TimedWait
 from twistedetcd.client.waiting import EnterableDeferred, require_reactor_thread
@@ -162,10 +164,14 @@ class Lock:
         acquiring = Deferred.fromCoroutine(self._acquire(self._ownership.begin_attempt(), wait=False))
         return self._callbacks.track(acquiring, AttemptDeferred).addCallback(bool)
 
-    def _wait_until_held(self, attempt: AcquireAttempt, timeout: float | None) -> Deferred[HeldLock]:
-        return _LockWait(self, attempt).start(timeout)
+    def _wait_until_held(
+        self, attempt: AcquireAttempt, timeout: float | None, on_lease: LeaseObserver = ignore_lease
+    ) -> Deferred[HeldLock]:
+        return _LockWait(self, attempt, on_lease).start(timeout)
 
-    async def _acquire(self, attempt: AcquireAttempt, wait: bool) -> HeldLock | None:
+    async def _acquire(
+        self, attempt: AcquireAttempt, wait: bool, on_lease: LeaseObserver = ignore_lease
+    ) -> HeldLock | None:
         if self._in_process_lock.locked and not wait:
             return None
         await self._in_process_lock.acquire()
@@ -176,6 +182,7 @@ class Lock:
             self._wake_next_local_waiter()
             raise
         attempt.lease_id = lease.id
+        on_lease(lease)
         lease.ended.addCallback(self._wake_next_local_waiter)
         try:
             position = await lease.during(
@@ -242,16 +249,17 @@ class Lock:
 
 
 class _LockWait(TimedWait[HeldLock]):
-    def __init__(self, lock: Lock, attempt: AcquireAttempt) -> None:
+    def __init__(self, lock: Lock, attempt: AcquireAttempt, on_lease: LeaseObserver) -> None:
         self._holder_request = first_candidate_request(lock._lock_name)
         super().__init__(lock._client, f"the lock {lock._lock_name!r}", self._holder_request.key)
         self._lock = lock
         self._attempt = attempt
+        self._on_lease = on_lease
 
     async def _acquire(self, wait: bool) -> HeldLock | None:
         if not wait and self._lock._in_process_lock.locked:
             await self._is_blocked()  # raises if the other task is only waiting out an outage
-        return await self._lock._acquire(self._attempt, wait)
+        return await self._lock._acquire(self._attempt, wait, self._on_lease)
 
     async def _is_blocked(self) -> bool:
         holders = (await self._client.call("/etcdserverpb.KV/Range", self._holder_request)).kvs

@@ -33,6 +33,12 @@ if TYPE_CHECKING:
 
 DEFAULT_LEASE_TTL_SECONDS = 60
 ResultT = TypeVar("ResultT")
+LeaseObserver = Callable[[Lease], None]
+"""Receives the lease of an attempt to acquire something, as soon as it is granted."""
+
+
+def ignore_lease(lease: Lease) -> None:
+    """The `LeaseObserver` of a caller that does not wait for the withdrawal of a failed attempt."""
 
 
 class CandidateQueuePosition(NamedTuple):

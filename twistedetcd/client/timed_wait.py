@@ -25,6 +25,11 @@ OVERTIME_SECONDS_MAX = 2.0
 """The longest time by which a wait exceeds its timeout.  It includes the probe."""
 
 
+def seconds_until_timeout(timeout: float) -> float:
+    """Return how long a wait lasts before its overtime.  A ``timeout`` of 0 allows for one call."""
+    return timeout if timeout > 0 else CALL_TIMEOUT_SECONDS
+
+
 class TimedWait(ABC, Generic[ResultT]):
     """
     One wait for a lock, a semaphore slot or a job.
@@ -60,7 +65,7 @@ class TimedWait(ABC, Generic[ResultT]):
         wait = timeout is None or timeout > 0
         acquiring = Deferred.fromCoroutine(self._acquire(wait))
         if timeout is not None:
-            seconds = timeout if wait else CALL_TIMEOUT_SECONDS
+            seconds = seconds_until_timeout(timeout)
             deadline: Deferred[Any] = deferLater(clock, seconds, self._explain_timeout, seconds)
             deadline.addErrback(self._abort, acquiring)
             acquiring.addBoth(self._end, deadline)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -12,7 +13,8 @@ from twisted.internet.defer import succeed
 from twistedetcd.bridge.green import green_thread_library
 from twistedetcd.bridge.session import ClientSession
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
-from twistedetcd.errors import CallTimeoutError
+from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
+from twistedetcd.errors import CallTimeoutError, EtcdError
 
 T = TypeVar("T")
 _POLL_SECONDS = 0.001
@@ -53,6 +55,9 @@ def wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T:
             raise CallTimeoutError(f"waiting for etcd timed out after {timeout:g} s")
     except BaseException:
         job.cancel()
+        if (cleanup := job.make_cleanup_job()) is not None:
+            with suppress(EtcdError):  # the interruption takes precedence
+                wait_for_reactor_job(cleanup, LEASE_REVOKE_TIMEOUT_SECONDS)
         raise
     return job.result()
 

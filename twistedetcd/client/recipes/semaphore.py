@@ -22,7 +22,13 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.ownership import SemaphoreBlocks
-from twistedetcd.client.queue import CandidateQueuePosition, Holder, call_with_retries
+from twistedetcd.client.queue import (
+    CandidateQueuePosition,
+    Holder,
+    LeaseObserver,
+    call_with_retries,
+    ignore_lease,
+)
 from twistedetcd.client.recipes.common import SEMAPHORE_SEGMENT, recipe_key_prefix
 from twistedetcd.client.timed_wait import TimedWait
 from twistedetcd.client.txn import Key, as_positive_number, get, prefix, put
@@ -102,10 +108,11 @@ class Semaphore:
 
 
 class _SlotWait(TimedWait[HeldSemaphore]):
-    def __init__(self, semaphore: Semaphore) -> None:
+    def __init__(self, semaphore: Semaphore, on_lease: LeaseObserver = ignore_lease) -> None:
         self._key_prefix, self._limit = semaphore._key_prefix, semaphore._limit
         super().__init__(semaphore._client, f"a slot of the semaphore {semaphore._name!r}", self._key_prefix)
         self._ttl_seconds = semaphore._ttl_seconds
+        self._on_lease = on_lease
         self._key = b""
         self._position: CandidateQueuePosition | None = None
 
@@ -123,6 +130,7 @@ class _SlotWait(TimedWait[HeldSemaphore]):
 
     async def _take_slot(self, wait: bool) -> HeldSemaphore | None:
         lease, position = await self._client.lease(self._ttl_seconds), None
+        self._on_lease(lease)
         try:
             position = await lease.during(self._join(lease, wait))
         finally:
