@@ -72,6 +72,50 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.cluster.advance(1)
         self.assertEqual(b"3", self.result(self.client.get("a")).value)
 
+    def test_late_first_put_of_a_registration_does_not_overwrite_an_update(self):
+        attempts, send = [], self.client.put
+
+        def time_out_first(*arguments):
+            attempts.append(arguments)
+            return fail(errors.CallTimeoutError()) if len(attempts) == 1 else send(*arguments)
+
+        self.patch(self.client, "put", time_out_first)
+        registration = self.result(self.client.register("a", "1"))
+        self.assertTrue(self.result(registration.update("2")))
+        self.assertRaises(errors.LeaseNotFoundError, self.result, send(*attempts[0]))
+        self.assertEqual(b"2", self.result(self.client.get("a")).value)
+        self.assertTrue(registration.is_registered)
+
+    def test_late_restoration_of_a_registration_does_not_overwrite_an_update(self):
+        registration = self.result(self.client.register("a", "1"))
+        rival = self.result(self.client.register("a", "rival"))
+        self.assertFalse(self.result(registration.update("2")))
+        delayed = self.time_out_next_conditional_txn()
+        self.result(rival.close())
+        self.cluster.advance(3)
+        self.assertTrue(self.result(registration.update("3")))
+        self.cluster.advance(1)
+        self.result(self.client.txn(*delayed))
+        self.assertEqual(b"3", self.result(self.client.get("a")).value)
+
+    def test_registration_corrects_a_late_restoration_that_follows_a_second_deletion(self):
+        registration = self.result(self.client.register("a", "1"))
+        delayed = self.time_out_next_conditional_txn()
+        self.result(self.client.delete("a"))
+        self.cluster.advance(3)
+        self.assertTrue(self.result(registration.update("2")))
+        self.cluster.advance(1)
+        _, late = self.result(gatherResults([self.client.delete("a"), self.client.txn(*delayed)]))
+        self.assertTrue(late.succeeded)
+        self.cluster.advance(1)
+        self.assertEqual(b"2", self.result(self.client.get("a")).value)
+
+    def test_registration_keeps_a_value_that_the_application_puts_with_its_lease(self):
+        registration = self.result(self.client.register("a", "1"))
+        self.result(self.client.put("a", "2", registration.lease.id))
+        self.cluster.advance(1)
+        self.assertEqual(b"2", self.result(self.client.get("a")).value)
+
     def test_late_attempt_of_a_lost_claim_does_not_hold_a_second_job(self):
         self.result(self.jobs.put("a"))
         delayed = self.time_out_next_conditional_txn()

@@ -15,10 +15,10 @@ from twisted.python.failure import Failure
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.retry import is_transient_error
-from twistedetcd.client.txn import Key, as_bytes, get, put
+from twistedetcd.client.txn import Key, as_bytes, put
 from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
 from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
-from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
+from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.tracebacks import drop_traceback
 
@@ -26,6 +26,18 @@ if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 REGISTRATION_TTL_SECONDS = 10
+
+
+async def _try_put(client: EtcdClient, key: bytes, value: bytes, lease_id: int) -> int | None:
+    """Return the revision of a put or, after a pause, ``None`` if it failed because of an outage."""
+    try:
+        return await client.put(key, value, lease_id)
+    except EtcdError as error:
+        if not is_transient_error(error) or client.channel.closed:
+            raise
+        drop_traceback(error)
+    await client.pause()
+    return None
 
 
 class Registration:
@@ -52,6 +64,8 @@ class Registration:
         self._log_limiter = LogLimiter(client.clock)
         self._is_update_pending = False
         """Whether the key may have this registration's lease and an earlier value."""
+        self._unanswered_lease_id = 0
+        """The latest lease with which a restoration failed, and so may still be applied."""
         self._task = Deferred.fromCoroutine(self._keep_registered(revision))
         self._task.addErrback(self._on_task_failure)
 
@@ -60,7 +74,14 @@ class Registration:
         """Write the key, replacing any other, and start to maintain it."""
         lease = await client.lease(ttl_seconds)
         try:
-            revision = await lease.during(call_with_retries(client, lambda: client.put(key, value, lease.id)))
+            while (revision := await lease.during(_try_put(client, key, value, lease.id))) is None:
+                # The put may still be applied, and must not overwrite an update.  Once its lease is revoked,
+                # it fails.  A condition would do too, but needs permission to read the key.
+                granting = call_with_retries(client, lambda: client.lease(ttl_seconds))
+                previous, lease = lease, await lease.during(granting)
+                previous.give_up()
+                if previous.is_revoking:
+                    await lease.during(previous._revocation_ended_signal.wait())
         except BaseException:
             lease.give_up()
             raise
@@ -145,26 +166,33 @@ class Registration:
                 await deferLater(client.clock, ttl_seconds / 3)
 
     async def _restore_and_wait_for_change(self) -> None:
-        key, value = Key(self.key), self.value
-        write = put(self.key, value, self.lease.id)
-        own_lease_ids = {self._attached_lease_id} - {
-            0,
-            self.lease.id,
-        }  # the cluster may still have the old one
-        if self._is_update_pending:
-            own_lease_ids.add(self.lease.id)
-        rewrite: list[RequestOp] = []
-        for lease_id in sorted(own_lease_ids):
-            if_own = TxnRequest(compare=[key.lease == lease_id], success=[write], failure=rewrite)
-            rewrite = [RequestOp(request_txn=if_own)]
-        response = await self._client.txn(
-            [key.version == 0], [write], [*rewrite, get(self.key, keys_only=True)]
-        )
-        is_own = response.succeeded or response.responses[-1].response_range.kvs[0].lease == self.lease.id
-        self._attached_lease_id = self.lease.id if is_own else 0
+        found = await self._client.range(self.key)
+        current, revision = found.kvs[0] if found.kvs else None, found.header.revision
+        value, lease_id = self.value, self.lease.id
+        if current is None or self._must_rewrite(current):
+            # An attempt that timed out may still be applied, and must not overwrite a later update.
+            is_unchanged = Key(self.key).mod_revision == (0 if current is None else current.mod_revision)
+            try:
+                response = await self._client.txn([is_unchanged], [put(self.key, value, lease_id)])
+            except EtcdError:
+                self._unanswered_lease_id = lease_id
+                raise
+            if not response.succeeded:
+                return
+            self._attached_lease_id, revision = lease_id, response.header.revision
+        else:
+            self._attached_lease_id = lease_id if current.lease == lease_id else 0
         self._is_update_pending = value != self.value  # an update overtook this transaction: write again
         if not self._is_update_pending:
-            await self._wait_for_change(response.header.revision)
+            await self._wait_for_change(revision)
+
+    def _must_rewrite(self, current: KeyValue) -> bool:
+        """Return whether the key belongs to this registration, but has an earlier lease or value."""
+        if current.lease != self.lease.id:
+            return current.lease == self._attached_lease_id != 0  # the cluster still has the old lease
+        # No condition tells one absence of a key from the next, so a late restoration can create it again.
+        may_be_late = current.lease == self._unanswered_lease_id and current.value != self.value
+        return self._is_update_pending or may_be_late
 
     async def _wait_for_change(self, revision: int) -> None:
         watch = self._client._watch_after(revision, self.key)
