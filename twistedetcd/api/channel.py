@@ -25,6 +25,7 @@ from twistedetcd.errors import Code, EtcdError, StoppedError
 from twistedetcd.failures import stopped_error
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.responses import response_parser
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Client, Method, Request, ServerCall
@@ -232,7 +233,7 @@ class InProcessChannel:
         self.member = member
         self.is_holding = False
         self._parser_and_method_by_path = {
-            path: (spec.response.FromString, methods[path.encode()]) for path, spec in METHODS.items()
+            path: (response_parser(spec.response), methods[path.encode()]) for path, spec in METHODS.items()
         }
         held, self._held_calls = self._held_calls, []
         for path, call, request in held:

@@ -27,6 +27,7 @@ from twistedetcd.client.headers import (
 )
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import CallTimeoutError, Code, EtcdError
+from twistedetcd.pb.responses import response_parser
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.http2.client import ClientConnection, ClientStream, HeaderFields
 from twistedetcd.protocols.http2.framing import STREAM_RECEIVE_WINDOW, ErrorCode, EventKind
@@ -142,7 +143,7 @@ class Call:
     def _deliver_response(self, message: bytes) -> None:
         self.has_response = True
         try:
-            response = self._response_class.FromString(message)
+            response = response_parser(self._response_class)(message)
         except DecodeError as error:
             self._fail_with_status(
                 Code.INTERNAL, f"the response is not a valid {self._response_class.__name__}: {error}"

@@ -19,6 +19,7 @@ from twistedetcd.api.security.identity import Identity
 from twistedetcd.conventions.request_summary import SUMMARY_ENTRIES_MAX, summarize_requests
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
+from twistedetcd.pb.responses import parse_txn_response
 from twistedetcd.pb.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method, Receiver
@@ -208,7 +209,7 @@ def _summarize_request(parse: Callable[[bytes], Message], raw: bytes) -> list[An
 
 def _describe_txn_outcome(request: bytes, response_bytes: bytes) -> dict[str, Any]:
     """Describe which branch a transaction took and what it executed."""
-    response = TxnResponse.FromString(response_bytes)
+    response = parse_txn_response(response_bytes)
     executed = _describe_executed_operations(TxnRequest.FromString(request), response)
     return {"succeeded": response.succeeded, "executed": list(islice(executed, SUMMARY_ENTRIES_MAX))}
 

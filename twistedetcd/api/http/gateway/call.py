@@ -20,6 +20,7 @@ from twistedetcd.api.http.gateway.mapping import (
     encode_in_slices,
 )
 from twistedetcd.errors import Code, EtcdError
+from twistedetcd.pb.responses import response_parser
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, UNREAD_LIMIT_ERROR_MESSAGE, Request
 from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS, CallCounters
 from twistedetcd.protocols.grpc.web import Reservation
@@ -85,7 +86,7 @@ class JSONCall(NonGRPCCall):
         run_in_slices: Callable[..., Deferred[Any]],
     ) -> None:
         self._http_request = http_request
-        self._parse_protobuf_response = response.FromString
+        self._parse_protobuf_response = response_parser(response)
         self._is_server_streaming = is_streaming
         self._run_in_slices = run_in_slices
         self._held_unary_response: bytes | None = None
