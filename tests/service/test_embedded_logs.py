@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
@@ -139,6 +140,13 @@ class RoutineEventTests(LogCase):
         log = Logger(namespace="twistedetcd.peers")
         self.in_background(lambda: log_unreachable_peer(log, 1, "https://a:1", "certificate has expired"))
         self.assertEqual(["cannot reach member 1 at https://a:1: certificate has expired"], self.warnings)
+
+    def test_client_text_cannot_inject_lines_or_control_characters(self):
+        log, text = Logger(namespace="twistedetcd.auth"), "ann\x1b[2K\r\nforged"
+        self.in_background(lambda: log.warn("{name}", name=text))
+        self.in_background(lambda: log.failure("failed", Failure(ValueError(text))))
+        self.flushLoggedErrors(ValueError)
+        self.assertEqual([True] * 2, ["ann\\x1b[2K\\x0d\n\tforged" in one for one in self.warnings])
 
     def test_only_an_automatic_action_that_responds_to_a_fault_is_a_warning(self):
         actions = ("compact_history", "defragment", "promote", "remove_member")

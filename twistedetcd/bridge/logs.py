@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from threading import current_thread
+from typing import Any
 
-from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, globalLogPublisher
+from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import provider
 
-from twistedetcd.util.log_events import ROUTINE_EVENT_KEY
+from twistedetcd.util.log_events import ROUTINE_EVENT_KEY, format_event_safely
 
 ROOT_LOGGER_NAME = "twistedetcd"
 _LEVELS = {
@@ -45,6 +46,7 @@ def _forward_event(event: LogEvent) -> None:
     if level == logging.CRITICAL and not logger.hasHandlers():  # Twisted prints it, and Python would too.
         return
     if logger.isEnabledFor(level):
-        failure = event.get("log_failure")
-        exc_info = failure and (failure.type, failure.value, failure.getTracebackObject())
-        logger.log(level, "%s", formatEvent(event), exc_info=exc_info)
+        text, failure = format_event_safely(event)
+        exc_info: Any = failure and (failure.type, failure.value, failure.getTracebackObject())
+        # As in Twisted's logs, continuation lines are indented, so that none can pass for an event.
+        logger.log(level, "%s", text.replace("\n", "\n\t"), exc_info=exc_info)

@@ -16,6 +16,7 @@ from twisted.logger import (
     LogLevel,
     LogPublisher,
     formatEvent,
+    textFileLogObserver,
 )
 from twisted.logger._legacy import publishToNewObserver
 from twisted.plugin import getPlugins
@@ -24,7 +25,7 @@ from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
-from twistedetcd.cli.daemon.logs import as_json_line, make_log_observer
+from twistedetcd.cli.daemon.logs import BufferedLogObserver, as_json_line, make_log_observer
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.util.log_events import log_event, seconds
 
@@ -182,6 +183,19 @@ class LogLineTests(SynchronousTestCase):
                 )
                 self.assertNotRegex(written, "[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028]")
                 written.encode()
+
+    def test_client_text_cannot_inject_lines_or_control_characters_into_twistds_log(self) -> None:
+        observer = BufferedLogObserver("twistd", textFileLogObserver(self.out))
+        observer.buffer.start()
+        log, text = Logger("room", observer=observer), "ann\x1b[2K\r{0}\nforged"
+        log.warn("refused: {name}", name=text)
+        log.failure("failed", Failure(ValueError(text)))
+        log.failure("failed", Failure(ValueError("harmless")))
+        observer.buffer.close(60)
+        written = self.out.getvalue()
+        self.assertEqual(2, written.count("ann\\x1b[2K\\x0d{0}\n\tforged"), written)
+        self.assertNotRegex(written, "[\x1b\r]")
+        self.assertIn("ValueError: harmless", written)
 
     def test_fields_added_by_legacy_observers_are_omitted(self) -> None:
         legacy_first = LogPublisher(

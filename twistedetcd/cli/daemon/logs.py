@@ -26,7 +26,7 @@ from zope.interface import implementer
 
 from twistedetcd.cli.daemon.journal import is_journal, with_priority
 from twistedetcd.util.log_buffer import LogBuffer, write_all
-from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
+from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY, escape_control_characters, format_event_safely
 
 _LOG_LEVEL_BY_NAME = {
     "debug": LogLevel.debug,
@@ -54,11 +54,6 @@ _LEGACY_LOG_EVENT_KEYS = {
     "time",
     "why",
 }  # what `twisted.python.log` adds to every event
-_CONTROL_CHARACTERS = re.compile(
-    r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]"
-)  # except tab and newline
-
-
 _EVENT_MEMORY_OVERHEAD_BYTES = 1024  # the memory of an event, apart from its text
 
 
@@ -100,8 +95,10 @@ class BufferedLogObserver:
 
     def __call__(self, event: LogEvent) -> None:
         # The text is fixed now, because the objects that it describes may change or be unsafe in a thread.
-        text = formatEvent(event)
+        text, failure = format_event_safely(event)
         formatted = {**event, "log_format": text.replace("{", "{{").replace("}", "}}")}
+        if failure is None:
+            formatted.pop("log_failure", None)
         self.buffer.put(
             formatted, _EVENT_MEMORY_OVERHEAD_BYTES + len(formatEventAsClassicLogText(formatted) or "")
         )
@@ -134,9 +131,7 @@ def as_console_line(event: LogEvent) -> str:
     To prevent log injection, control characters are escaped and continuation lines are indented.
     """
     standard = _standard_log_fields(event)
-    text = _CONTROL_CHARACTERS.sub(lambda match: f"\\x{ord(match[0]):02x}", standard["msg"]).replace(
-        "\n", "\n\t"
-    )
+    text = escape_control_characters(standard["msg"]).replace("\n", "\n\t")
     fields = {name: value for name, value in _structured_log_fields(event) if name not in standard}
     parts = [standard["ts"], standard["level"], standard["caller"], text]
     return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"
