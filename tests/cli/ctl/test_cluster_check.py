@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.cli.ctl import CtlCase
 from twistedetcd.errors import (
+    AuthFailedError,
     NoLeaderError,
     NotSupportedForLearnerError,
     PermissionDeniedError,
@@ -14,7 +15,7 @@ from twistedetcd.errors import (
     UnsupportedError,
 )
 from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsResponse
-from twistedetcd.pb.rpc_pb2 import Member, MemberListResponse
+from twistedetcd.pb.rpc_pb2 import Member, MemberListResponse, StatusResponse
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
 DISK = {"kind": "disk", "message": "It is full."}
@@ -96,6 +97,57 @@ class ClusterCheckTests(CtlCase):
     def test_refusal_is_an_error(self):
         self.process.channel = Mock(call=lambda *_: fail(PermissionDeniedError()))
         self.assertIn("permission denied", self.run_failing("check cluster", 1))
+
+
+class EndpointTests(CtlCase):
+    """Each endpoint is named after the cluster that it serves, or after its error."""
+
+    def setUp(self):
+        super().setUp()
+        self.members, self.process.connect = [MemberWarnings(name="m1")], self.connect
+
+    def connect(self, settings, endpoints):
+        def call(path, request, seconds):
+            errors = {"down": UnsentError("refused"), "denied": AuthFailedError()}
+            if endpoints[0] in errors:
+                return fail(errors[endpoints[0]])
+            header = {"cluster_id": int(endpoints[0][0], 16)}
+            if path.endswith("Status"):
+                return succeed(StatusResponse(header=header))
+            return succeed(WarningsResponse(header=header, members=self.members))
+
+        return Mock(call=call)
+
+    def check(self, endpoints, flags=""):
+        return self.run_line(f"--endpoints={endpoints} check cluster {flags}")
+
+    def test_any_number_of_addresses_of_one_cluster_is_no_fault(self):
+        self.assertEqual((0, "No warnings; checked 1 of 1 member.\n", ""), self.check("a1,a2,a1"))
+
+    def test_endpoints_of_another_cluster_fail_the_check_whichever_cluster_reports(self):
+        for endpoints, expected in ("a1,a2,b1", r"b1: .*ID b.*ID a"), ("b1,a1,a2", r"a1, a2: .*ID a.*ID b"):
+            result = self.check(endpoints)
+            self.assertEqual(1, result.status)
+            self.assertRegex(result.output, rf"^{expected}.*\n1 warning; checked 1 of 1")
+        report = json.loads(self.check("a1,b1", "-w json").output)
+        self.assertFalse(report["healthy"])
+        self.assertEqual([{"endpoint": "b1", "status": "other_cluster", "message": ANY}], report["endpoints"])
+
+    def test_endpoint_with_other_users_fails_the_check(self):
+        result = self.check("a1,denied")
+        self.assertEqual(1, result.status)
+        self.assertRegex(result.output, r"^denied: other_cluster: .*\n1 warning")
+
+    def test_silent_member_is_not_to_be_started_if_it_may_run_in_another_cluster(self):
+        self.members.append(MemberWarnings(name="m2", error="timeout"))
+        self.assertNotIn("Start the member", self.check("a1,b1").output)
+
+    def test_endpoint_that_does_not_respond_is_listed_unless_a_member_is_silent(self):
+        result = self.check("a1,down")
+        self.assertEqual(0, result.status)
+        self.assertRegex(result.output, r"^down: unchecked: .*refused.*\nNo warnings")
+        self.members.append(MemberWarnings(name="m2", error="timeout"))
+        self.assertNotIn("down", self.check("a1,down").output)
 
 
 class FailedLoginTests(CtlCase):

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Literal, NamedTuple
+
+from twisted.internet.defer import Deferred
 
 from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl.endpoint_clusters import (
+    EndpointCluster,
+    ask_endpoints_for_cluster,
+    describe_other_clusters,
+)
 from twistedetcd.cli.ctl.inspection_common import format_table_or_columns, pluralize, print_json_or_lines
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.leader_probe import Probe, Status, probe_endpoints
@@ -13,7 +20,8 @@ from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsRequest
+from twistedetcd.interfaces import IChannel
+from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsRequest, WarningsResponse
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 
 WARNINGS_PATH = "/twistedetcdpb.Inspect/Warnings"
@@ -24,31 +32,63 @@ class _NoResponseError(Exception):
     """No endpoint sent a report in time. Without a quorum, even the login fails."""
 
 
+class _EndpointFinding(NamedTuple):
+    """An endpoint that is not known to belong to the cluster of the report."""
+
+    endpoint: str
+    status: Literal["other_cluster", "unchecked"]
+    message: str
+
+
 async def _check_cluster_command(ctl: Invocation) -> None:
     if ctl.positionals:
         raise bad_arguments_error("check cluster takes no arguments")
     if ctl.display.output_format not in ("simple", "table", "json"):
         raise ctl.display.unsupported_format_error()
     try:
-        members = await _fetch_reports(ctl)
+        report = await _fetch_reports(ctl)
     except _NoResponseError as error:
         probes = await probe_endpoints(ctl)
-        if (reports := await _fetch_reports_from_led_endpoints(ctl, probes)) is None:
+        if (second_report := await _fetch_reports_from_led_endpoints(ctl, probes)) is None:
             _print_probes(ctl, str(error), probes)
             raise CommandError("") from error
-        members = reports
-    is_healthy = not any(member.error or member.warnings for member in members)
+        report = second_report
+    members = report.members
+    findings = _find_endpoint_problems(await ask_endpoints_for_cluster(ctl), report)
+    is_healthy = not (
+        _other_cluster_messages(findings) or any(member.error or member.warnings for member in members)
+    )
     document = {"healthy": is_healthy, "members": [_as_json(member) for member in members]}
-    print_json_or_lines(ctl, document, _format_report(ctl, members))
+    if findings:
+        document["endpoints"] = [finding._asdict() for finding in findings]
+    print_json_or_lines(ctl, document, _format_report(ctl, members, findings))
     if not is_healthy:
         raise CommandError("")
 
 
-async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
+def _find_endpoint_problems(
+    results: Sequence[EndpointCluster], report: WarningsResponse
+) -> list[_EndpointFinding]:
+    others = describe_other_clusters(results, report.header.cluster_id)
+    findings = [_EndpointFinding(endpoint, "other_cluster", message) for endpoint, message in others.items()]
+    # The endpoint of a member that is reported as silent needs no second line.
+    if not any(member.error for member in report.members):
+        findings += [
+            _EndpointFinding(endpoint, "unchecked", f"Its cluster is unknown: {error.message}.")
+            for endpoint, _, error in results
+            if error is not None and endpoint not in others
+        ]
+    return findings
+
+
+def _other_cluster_messages(findings: Iterable[_EndpointFinding]) -> set[str]:
+    return {finding.message for finding in findings if finding.status == "other_cluster"}
+
+
+async def _fetch_reports(ctl: Invocation) -> WarningsResponse:
     """Ask the endpoints, or in a mixed cluster any member that has the RPC."""
-    request, seconds = WarningsRequest(), ctl.global_flag_values["command-timeout"]
     try:
-        return list((await (await ctl.channel()).call(WARNINGS_PATH, request, seconds)).members)
+        return await _call_warnings(ctl, await ctl.channel())
     except EtcdError as error:
         if _is_no_response(error):
             raise _NoResponseError(error.message) from error
@@ -60,7 +100,7 @@ async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
     for endpoint in dict.fromkeys([*await ctl.endpoints(), *client_urls]):
         channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
         try:
-            return list((await channel.call(WARNINGS_PATH, request, seconds)).members)
+            return await _call_warnings(ctl, channel)
         except EtcdError as error:
             if _is_no_response(error):
                 unreachable.append(endpoint)
@@ -73,27 +113,28 @@ async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
     )
 
 
+def _call_warnings(ctl: Invocation, channel: IChannel) -> Deferred[WarningsResponse]:
+    return channel.call(WARNINGS_PATH, WarningsRequest(), ctl.global_flag_values["command-timeout"])
+
+
 def _is_no_response(error: EtcdError) -> bool:
     return isinstance(error, UnsentError) or error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
 async def _fetch_reports_from_led_endpoints(
     ctl: Invocation, probes: Sequence[Probe]
-) -> Sequence[MemberWarnings] | None:
+) -> WarningsResponse | None:
     """Try again without the endpoints that have no leader, because one of them may have held up the login."""
     endpoints = [probe.endpoint for probe in probes if probe.status is Status.HAS_LEADER]
     if len(endpoints) in (0, len(probes)):
         return None
     channel = ctl.runtime.connect(ctl.global_flag_values, endpoints)
     try:
-        response = await channel.call(
-            WARNINGS_PATH, WarningsRequest(), ctl.global_flag_values["command-timeout"]
-        )
+        return await _call_warnings(ctl, channel)
     except EtcdError as error:
         if _is_no_response(error) or error.code is Code.UNIMPLEMENTED:
             return None
         raise ctl.to_command_error(error) from error
-    return list(response.members)
 
 
 def _print_probes(ctl: Invocation, error: str, probes: Sequence[Probe]) -> None:
@@ -141,21 +182,33 @@ def _as_json(member: MemberWarnings) -> dict[str, Any]:
     }
 
 
-def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterator[str]:
+def _format_report(
+    ctl: Invocation, members: Sequence[MemberWarnings], endpoints: Sequence[_EndpointFinding]
+) -> Iterator[str]:
     """Show a warning that several members report once, with all their names."""
+    other_clusters = _other_cluster_messages(endpoints)
+    # A silent member may be running, as part of the other cluster.
+    advice = (
+        "Check whether it is in the other cluster."
+        if other_clusters
+        else "Start the member, or check the network."
+    )
     names_by_finding: dict[tuple[str, str], list[str]] = {}
     for member in members:
         findings = [(warning.kind, warning.message) for warning in member.warnings]
         if member.error:
-            findings.append(("silent", f"{member.error}. Start the member, or check the network."))
+            findings.append(("silent", f"{member.error}. {advice}"))
         elif member.is_unchecked:
             findings.append(("unchecked", _UNCHECKED_TEXT))
         for finding in findings:
             names_by_finding.setdefault(finding, []).append(member.name or f"{member.ID:x}")
+    for endpoint, status, message in endpoints:
+        names_by_finding.setdefault((status, message), []).append(endpoint)
     rows = [(", ".join(names), *finding) for finding, names in names_by_finding.items()]
     yield from _format_rows(ctl, "MEMBERS KIND MESSAGE", rows)
     checked = sum(not (member.error or member.is_unchecked) for member in members)
     count = len({(warning.kind, warning.message) for member in members for warning in member.warnings})
+    count += len(other_clusters)
     total = pluralize(count, "warning") if count else "No warnings"
     yield f"{total}; checked {checked} of {pluralize(len(members), 'member')}."
     # The members' own warning of this takes half a minute to appear.
