@@ -168,6 +168,7 @@ class Claim:
         # 1. The claim's transaction may still be in flight, and must not be applied after the deletes.
         # 2. Revoking the lease first would prevent that, but let the next claim count this one.
         # 3. The fence prevents it while the job stays claimed.
+        # Closing the client during an outage abandons these steps, so the attempt then counts.
         try:
             await self._txn([], [put(self._fence_key, b"", self.lease.id), *deletes])
         except EtcdError:  # the lease is gone or the quota is exceeded, which rejects the claim too
