@@ -1181,6 +1181,9 @@ class ILessor(Interface):
             expired and is awaiting revocation, or it has a checkpoint that must first be reset to 0.
         """
 
+    def revive(lease_id: int, now: float) -> None:
+        """Start the TTL of an expired lease again.  It must exist, and no revocation may be proposed."""
+
     def ended(lease_id: int, now: float) -> bool:
         """Return whether a lease has expired, regardless of whether it has been revoked yet."""
 

@@ -264,6 +264,10 @@ class Lessor:
             self._checkpoint_queue.remove(lease.checkpoint_deadline, lease.id)
             self._schedule_checkpoint(lease, now, now + (self._checkpoint_interval_seconds or 0.0))
 
+    def revive(self, lease_id: int, now: float) -> None:
+        lease = self._require_lease(lease_id)
+        self._set_lease_expiry(lease, now + lease.ttl, now)
+
     def ended(self, lease_id: int, now: float) -> bool:
         lease = self._leases.get(lease_id)
         return lease is None or self._effective_lease_expiry(lease) <= now

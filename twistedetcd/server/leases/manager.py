@@ -87,7 +87,8 @@ class Leases:
 
     Attributes:
         expired_count: Number of expired leases that this member has revoked.
-        is_expiry_suspended: Whether expired leases are left to the next leader.
+        is_expiry_suspended: Whether expired leases are left to the next leader. It would start their TTLs
+            again, so until then they can be renewed.
     """
 
     _log = Logger()
@@ -113,7 +114,8 @@ class Leases:
         self._expiry_poll_timer = Timer(clock)
         self._lease_ids_to_revoke: deque[int] = deque()
         """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
-        self._revokes_in_flight = 0
+        self._lease_ids_being_revoked: set[int] = set()
+        """Expired leases whose revoke is proposed, and has no outcome yet."""
         self.expired_count = 0
         self.is_expiry_suspended = False
         self._is_confirming_leadership = False
@@ -318,6 +320,8 @@ class Leases:
         if lease_id == self._dependencies.apply_loop.revoking_lease_id:
             self._renew_as_confirmed_leader(lease_id, renewal)  # a revoke has just begun: wait for it
             return
+        if self.is_expiry_suspended and self._is_expired_without_revoke(lease_id, now):
+            lessor.revive(lease_id, now)
         ttl = lessor.renew(lease_id, now)
         if ttl is not None:
             renewal.renewed(ttl)
@@ -360,6 +364,25 @@ class Leases:
         self._expiry_poll_timer.start_aligned(seconds, self._poll_expired_leases)
         self._revoke_expired_if_leader()
         self._checkpoint_remaining_ttls(now)
+        if self.is_expiry_suspended:
+            self._resume_renewals_without_revoke()
+
+    def _resume_renewals_without_revoke(self) -> None:
+        """Resume the renewals that wait for a revoke which has failed, or was not proposed in time."""
+        awaiting = self._renewals_awaiting_revoke
+        for lease_id in [one for one in awaiting if not self._has_proposed_revoke(one)]:
+            for renewal in awaiting.pop(lease_id, ()):
+                self._renew_as_confirmed_leader(lease_id, renewal)
+
+    def _has_proposed_revoke(self, lease_id: int) -> bool:
+        # If a client's revoke fails, the lease is due again. A grant without a revoke does not count: it is
+        # bound to fail, and clients that wait for the ID send those all the time.
+        return lease_id in self._lease_ids_being_revoked or self._unapplied_lease_changes.has_revoke(lease_id)
+
+    def _is_expired_without_revoke(self, lease_id: int, now: float) -> bool:
+        # A client may have revoked it already, and granted another one with the same id.
+        is_expired = lease_id in self.lessor and self.lessor.ended(lease_id, now)
+        return is_expired and not self._has_proposed_revoke(lease_id)
 
     def _revoke_expired_if_leader(self) -> None:
         if self._lease_ids_to_revoke and not (self._is_confirming_leadership or self.is_expiry_suspended):
@@ -374,7 +397,7 @@ class Leases:
     def _on_leadership_confirmed(self) -> None:
         """Revoke expired leases, now that a quorum has confirmed leadership."""
         self._is_confirming_leadership = False
-        if self._is_leader:
+        if self._is_leader and not self.is_expiry_suspended:
             self._revoke_expired_leases()
 
     def _on_leadership_unconfirmed(self, error: EtcdError) -> None:
@@ -382,33 +405,31 @@ class Leases:
         self._log.debug("lease expiry postponed; leadership is unconfirmed: {error}", error=error)
 
     def _revoke_expired_leases(self) -> None:
-        while self._lease_ids_to_revoke and self._revokes_in_flight < REVOKES_IN_FLIGHT_MAX:
+        while self._lease_ids_to_revoke and len(self._lease_ids_being_revoked) < REVOKES_IN_FLIGHT_MAX:
             lease_id = self._lease_ids_to_revoke.popleft()
-            # A client may have revoked it already, and granted another one with the same id.
-            if lease_id not in self.lessor or not self.lessor.ended(lease_id, self._clock.seconds()):
-                continue
-            # Likewise, but not applied yet; if that entry fails, the lease is due again. A grant without a
-            # revoke is bound to fail, and clients that wait for the ID send those all the time.
-            if self._unapplied_lease_changes.has_revoke(lease_id):
+            if not self._is_expired_without_revoke(lease_id, self._clock.seconds()):
                 continue
             request = LeaseRevokeRequest(ID=lease_id)
-            waiter = _CallbackWaiter(self._on_lease_revoked, self._on_revoke_failed)
+            waiter = _CallbackWaiter(
+                partial(self._on_lease_revoked, lease_id), partial(self._on_revoke_failed, lease_id)
+            )
+            self._lease_ids_being_revoked.add(lease_id)
             try:
                 self._dependencies.intake.propose_as_leader(kinds.LEASE_REVOKE, request, waiter)
             except EtcdError:
+                self._lease_ids_being_revoked.remove(lease_id)
                 self._lease_ids_to_revoke.appendleft(lease_id)  # retried at the next poll
                 return
-            self._revokes_in_flight += 1
 
-    def _on_lease_revoked(self) -> None:
-        self._revokes_in_flight -= 1
+    def _on_lease_revoked(self, lease_id: int) -> None:
+        self._lease_ids_being_revoked.remove(lease_id)
         self.expired_count += 1
         self._revoke_expired_if_leader()
 
-    def _on_revoke_failed(self, code: Code, message: str) -> None:
+    def _on_revoke_failed(self, lease_id: int, code: Code, message: str) -> None:
         # A client revoked it, or it will be due again.
         self._log.debug("failed to revoke an expired lease: {reason}", reason=message)
-        self._revokes_in_flight -= 1
+        self._lease_ids_being_revoked.remove(lease_id)
 
     def _checkpoint_remaining_ttls(self, now: float) -> None:
         for _ in range(CHECKPOINT_ENTRIES_MAX):
