@@ -428,7 +428,7 @@ class NoLeaderError(EtcdError):
 
 
 class LeaderChangedError(EtcdError):
-    """The leader changed while a linearizable read was pending."""
+    """A snapshot ended a long read, or the leader changed during a read at an etcd member."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: leader changed"

@@ -19,7 +19,7 @@ from tests.server.harness import (
 from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.backends.memory import MemoryBackend
-from twistedetcd.errors import Code, EtcdError, LeaderChangedError, NoLeaderError
+from twistedetcd.errors import Code, EtcdError, NoLeaderError, TimeoutError
 from twistedetcd.lease.lessor import Lessor
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -41,7 +41,6 @@ from twistedetcd.server.leases.manager import (
 from twistedetcd.util.work import SLICE_KEYS, run_to_completion
 
 EXPIRY_SLACK_SECONDS = EXPIRY_POLL_SECONDS + 0.02  # one poll and a turn or two
-NOT_PRIMARY = (Code.UNKNOWN, "not a primary lessor")
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
 APPLIED_TOO_SLOWLY = (
     Code.UNAVAILABLE,
@@ -270,9 +269,10 @@ class ExpiryTests(LeaseCase):
         waiting = self.renew(1)
         self.leases.become_follower()
         self.patch(leases_module, "REVOKES_IN_FLIGHT_MAX", 16)
-        self.assertEqual(NOT_PRIMARY, waiting.outcome)
-        self.assertRaises(NoLeaderError, self.renew, 1)
+        later = self.renew(1)
         self.running.pump(60.0)
+        for renewal in waiting, later:
+            self.assertIn(renewal.outcome[1], (NoLeaderError.message, TimeoutError.message))
         self.assertEqual([1], self.lease_ids())
         self.leases.start_as_leader()
         self.running.pump(5.0 + ELECTION_SECONDS + EXPIRY_SLACK_SECONDS)
@@ -289,11 +289,10 @@ class ExpiryTests(LeaseCase):
         self.running.wal.release()
         self.assertEqual([], self.running.clock.getDelayedCalls())
 
-    def test_time_to_live_on_a_demoted_leader_raises_leader_changed(self) -> None:
+    def test_new_leader_adds_an_election_timeout_to_the_time_to_live(self) -> None:
         self.grant(1, 5)
         self.assertEqual((5, 5), self.leases.time_to_live(1))
         self.leases.become_follower()
-        self.assertRaises(LeaderChangedError, self.leases.time_to_live, 1)
         self.leases.start_as_leader()
         self.assertEqual((6, 5), self.leases.time_to_live(1))
 

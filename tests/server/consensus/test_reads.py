@@ -148,13 +148,32 @@ class ReadIndexTests(SynchronousTestCase):
             self.raft.respond(stale_context)
         self.assertEqual([], self.done)
 
-    def test_leader_change_fails_unconfirmed_reads_immediately(self) -> None:
+    def test_leader_change_asks_again_with_a_new_context(self) -> None:
         requested = self.raft.read("a", self.done)
         self.read_index_tracker.request_index_for_queued(0)
         self.read_index_tracker.leader_changed()
-        self.assertEqual((Code.UNAVAILABLE, "etcdserver: leader changed"), requested.outcome)
+        first, second = self.raft.contexts
+        self.assertNotEqual(first, second)
+        self.assertIsNone(requested.outcome)
+        self.raft.respond(second)
+        self.assertEqual(["a"], self.done)
+
+    def test_answer_from_before_a_leader_change_does_not_confirm_a_later_read(self) -> None:
+        self.raft.read("a", self.done)
+        self.read_index_tracker.request_index_for_queued(0)
+        self.raft.read("later", self.done)
+        self.read_index_tracker.leader_changed()
         self.raft.respond(self.raft.contexts[0])
-        self.assertEqual([], self.done)
+        self.read_index_tracker.request_index_for_queued(0)
+        self.raft.respond(self.raft.contexts[1])
+        self.assertEqual(["a"], self.done)
+
+    def test_read_keeps_its_deadline_through_a_leader_change(self) -> None:
+        requested = self.raft.read("a", self.done, deadline=7)
+        self.read_index_tracker.request_index_for_queued(0)
+        self.read_index_tracker.leader_changed()
+        self.read_index_tracker.expire_reads_and_retry(7, TimeoutError())
+        self.assertEqual((Code.UNAVAILABLE, TimeoutError.message), requested.outcome)
 
     def test_stop_fails_queued_requested_and_confirmed_reads(self) -> None:
         clients = [self.raft.read("a", self.done)]

@@ -22,7 +22,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.permissions import READ
 from twistedetcd.apply.responses import encode_length_delimited
 from twistedetcd.auth.store import Caller
-from twistedetcd.errors import BadAnswerError, EtcdError
+from twistedetcd.errors import BadAnswerError, EtcdError, LeaderChangedError
 from twistedetcd.interfaces import Work
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
@@ -87,16 +87,28 @@ class LeaseAPI:
 
     def time_to_live(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Respond with a lease's remaining TTL as the leader reports it, or -1 if it does not exist."""
-        if self._lease_manager.handles_leases_locally:
+        began_at = self._member.clock.seconds()
+
+        def ask_leader() -> None:
+            asking = self._time_to_live_from_leader(call, raw, began_at)
+            respond_from_deferred(call, Deferred.fromCoroutine(asking))
+
+        def refuse(error: EtcdError) -> None:
+            if isinstance(error, LeaderChangedError):
+                ask_leader()
+            else:
+                fail_with_etcd_error(call, error)
+
+        if self._lease_manager.is_leader:
             self._lease_manager.call_when_leader_caught_up(
-                lambda: self._serve_time_to_live(call, request),
-                lambda error: fail_with_etcd_error(call, error),
+                lambda: self._serve_time_to_live(call, request), refuse
             )
         else:
-            respond_from_deferred(call, Deferred.fromCoroutine(self._time_to_live_from_leader(call, raw)))
+            ask_leader()
 
-    async def _time_to_live_from_leader(self, call: ServerCall, raw: bytes) -> bytes:
-        response = await self._member.clustering.peers.rpc.call_leader(TIME_TO_LIVE_RPC, raw)
+    async def _time_to_live_from_leader(self, call: ServerCall, raw: bytes, began_at: float) -> bytes:
+        rpc = self._member.clustering.peers.rpc
+        response = await rpc.call_leader(TIME_TO_LIVE_RPC, raw, began_at=began_at)
         try:
             parsed = LeaseTimeToLiveResponse.FromString(response)
         except DecodeError as error:
@@ -120,10 +132,12 @@ class LeaseAPI:
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         else:
+            # Now, because the read may be repeated after this member has been deposed.
+            ttls = self._lease_manager.time_to_live(request.ID)
             serve_sliced_read(
                 self._member,
                 call,
-                lambda: self._time_to_live_in_slices(self._encode_response_header(), request),
+                lambda: self._time_to_live_in_slices(self._encode_response_header(), request, ttls),
             )
 
     def _serve_forwarded_time_to_live(self, body: bytes) -> Deferred[bytes]:
@@ -135,19 +149,18 @@ class LeaseAPI:
             raise BadAnswerError from error
 
         def proceed() -> None:
-            try:
-                work = self._time_to_live_in_slices(b"", request)
-            except EtcdError:
-                done.errback()
-            else:
-                self._member.continue_long_read(work).addCallback(b"".join).chainDeferred(done)
+            work = self._time_to_live_in_slices(b"", request, self._lease_manager.time_to_live(request.ID))
+            self._member.continue_long_read(work).addCallback(b"".join).chainDeferred(done)
 
         self._lease_manager.call_when_leader_caught_up(proceed, done.errback)
         return done
 
-    def _time_to_live_in_slices(self, header: bytes, request: Any) -> Work[list[bytes]]:
-        """Build a LeaseTimeToLive response; raise `EtcdError` if leadership was lost."""
-        ttls = self._lease_manager.time_to_live(request.ID)
+    def _time_to_live_in_slices(
+        self, header: bytes, request: Any, ttls: tuple[int, int] | None
+    ) -> Work[list[bytes]]:
+        """Build a LeaseTimeToLive response from the lease's remaining and granted TTL."""
+        if request.ID not in self._lease_manager.lessor:
+            ttls = None  # It may have been revoked while the response was postponed.
         if ttls is None:
             response = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         else:

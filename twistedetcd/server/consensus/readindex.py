@@ -3,6 +3,10 @@ Linearizable reads: each waits until all entries committed before its arrival ar
 
 Reads share one ReadIndex request at a time. Those that arrive while it is in flight wait for the next one,
 because its index could be stale for them.
+
+A request is repeated, with a new context, if it is overdue or the leader changes. The answer to any of the
+repetitions confirms the same reads, all of which arrived before the first. So a completed read does not show
+that the leader has stayed the same: a caller that must lead has to check that afterwards.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from typing import Any
 from twisted.logger import Logger
 
 from twistedetcd.apply.txn import Transaction
-from twistedetcd.errors import Code, EtcdError, LeaderChangedError, MemberError
+from twistedetcd.errors import Code, EtcdError, MemberError
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.raft.types import ReadState
 from twistedetcd.server.request_durations import ReadOutcome, read_kind
@@ -168,10 +172,9 @@ class ReadIndex:
                 self.latency_histogram.add((self._now() - began) / len(reads), len(reads))
 
     def leader_changed(self) -> None:
-        """Fail the reads whose ReadIndex request went to the previous leader."""
-        in_flight, self._reads_in_flight = self._reads_in_flight, []
-        self._contexts_in_flight.clear()
-        self._fail_reads(in_flight, LeaderChangedError())
+        """Repeat the ReadIndex request in flight, which the previous leader may never answer."""
+        if self._reads_in_flight:
+            self._send_read_index_request(self._now())
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail all pending linearizable reads, because the member is stopping."""

@@ -21,6 +21,7 @@ from twistedetcd.errors import (
     Code,
     EtcdError,
     LeaderChangedError,
+    LeaderFailedError,
     NoLeaderError,
     NotPrimaryError,
     StoppedError,
@@ -45,7 +46,14 @@ SINGLE_RENEW_RPCS_MAX = 64  # in flight; an etcd leader needs a connection for e
 
 _TRANSIENT_ERRORS = {
     error.message
-    for error in (NoLeaderError, NotPrimaryError, LeaderChangedError, StoppedError, TimeoutError)
+    for error in (
+        NoLeaderError,
+        NotPrimaryError,
+        LeaderChangedError,
+        LeaderFailedError,
+        StoppedError,
+        TimeoutError,
+    )
 }
 
 
@@ -131,9 +139,9 @@ class RenewalForwarder:
         self._is_draining_queues = False
         self._error_after_stop: EtcdError | None = None
 
-    def forward(self, lease_id: int, renewal: RenewalWaiter) -> None:
-        """Queue a renewal for the leader."""
-        waiters = _PendingRenewals(self._now() + self._renewal_timeout_seconds, {renewal: None})
+    def forward(self, lease_id: int, renewal: RenewalWaiter, began_at: float) -> None:
+        """Queue a renewal for the leader. Its timeout counts from ``began_at``."""
+        waiters = _PendingRenewals(began_at + self._renewal_timeout_seconds, {renewal: None})
         self._enqueue_renewals(self._batch_renewal_queue, lease_id, waiters)
         self._send_queued_renewals()
 

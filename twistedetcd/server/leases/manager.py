@@ -7,6 +7,10 @@ is reported missing, its keys are gone.
 A leader may have been deposed unknowingly, so it confirms its leadership through ReadIndex before renewing or
 revoking. It does not wait for its WAL or its apply loop, unless its log changes the lease in question.
 Followers forward renewals to the leader.
+
+A leader that is deposed meanwhile forwards its own clients' renewals to its successor. Those of a peer it
+refuses, and that peer asks again after a pause. So only the member that received a renewal from its client
+ever sends it, and two members that each take the other for the leader cannot pass it back and forth.
 """
 
 from __future__ import annotations
@@ -151,8 +155,8 @@ class Leases:
     def stop(self, error: EtcdError) -> None:
         """Stop expiring leases and fail the pending requests, for shutdown."""
         self._stop_expiry_polling()
-        self._fail_waiting_renewals(error)
         self._renewal_forwarder.stop(error)
+        self._fail_waiting_renewals(error)
         waiting, self._requests_awaiting_apply = self._requests_awaiting_apply, deque()
         for _, _, refuse in waiting:
             refuse(error)
@@ -196,14 +200,13 @@ class Leases:
     # Called for clients.
 
     @property
-    def handles_leases_locally(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this member handles lease requests itself instead of forwarding them."""
-        return self._is_leader or self._dependencies.clustering.role.is_sole_voter
-
-    @property
-    def _is_leader(self) -> bool:
         # The lessor is demoted only after a WAL save, which may be stalled.
         return self.lessor.primary and self._dependencies.raft.role is Role.LEADER
+
+    def _has_led_since(self, term: int) -> bool:
+        return self.is_leader and self._dependencies.raft.term == term
 
     def call_when_leader_caught_up(
         self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
@@ -211,13 +214,12 @@ class Leases:
         """
         Call ``callback`` once leadership is confirmed and all committed entries are applied.
 
-        On a timeout, ``refuse`` is called with the error instead.
+        Otherwise ``refuse`` is called: on a timeout, or with `LeaderChangedError` if this member is deposed.
 
         Raises:
             NoLeaderError: This member is not the leader.
         """
-        if not self._is_leader:
-            raise NoLeaderError
+        callback = self._bind_to_term(callback, refuse)
         if not self._dependencies.clustering.role.is_sole_voter:
             self._dependencies.intake.read(_run_callback_as_read, _ErrbackWaiter(refuse), callback)
         elif self._dependencies.apply_loop.is_blocked:
@@ -230,13 +232,21 @@ class Leases:
     def _confirm_leadership_then_call(
         self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
     ) -> None:
-        """Call ``callback`` once a quorum confirms leadership; raise `NoLeaderError` on a follower."""
-        if not self._is_leader:
-            raise NoLeaderError
+        """Like `call_when_leader_caught_up`, but without waiting for entries to be applied."""
+        callback = self._bind_to_term(callback, refuse)
         if self._dependencies.clustering.role.is_sole_voter:
             callback()
         else:
             self._dependencies.intake.read(run_after_read_index, _ErrbackWaiter(refuse), callback)
+
+    def _bind_to_term(
+        self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
+    ) -> Callable[[], None]:
+        """Guard the callback of a read, which the next leader may confirm. Only a leader may call this."""
+        if not self.is_leader:
+            raise NoLeaderError
+        term = self._dependencies.raft.term
+        return lambda: callback() if self._has_led_since(term) else refuse(LeaderChangedError())
 
     def try_fast_path_renewal(self, lease_id: int) -> int | None:
         """Renew a lease on the single-member fast path; return its TTL, or ``None`` if `renew` is needed."""
@@ -246,30 +256,31 @@ class Leases:
         return None
 
     def renew(self, lease_id: int, renewal: RenewalWaiter) -> None:
-        """
-        Renew a lease, through the leader if necessary; raise `NoLeaderError` on an unelected sole voter.
-        """
+        """Renew a lease, through the leader if necessary; raise `EtcdError` if the member is stopping."""
         ttl = self.try_fast_path_renewal(lease_id)
         if ttl is not None:
             renewal.renewed(ttl)
-        elif self.handles_leases_locally:
-            refuse = partial(self._on_renewal_unconfirmed, lease_id, renewal)
+        elif self.is_leader:
+            term, began_at = self._dependencies.raft.term, self._clock.seconds()
+            own = _OwnRenewal(renewal, partial(self._fail_or_start_over, lease_id, renewal, term, began_at))
             self._confirm_leadership_then_call(
-                partial(self._renew_as_confirmed_leader, lease_id, renewal), refuse
+                partial(self._renew_as_confirmed_leader, lease_id, own), partial(_fail_renewal, own)
             )
         else:
-            self._renewal_forwarder.forward(lease_id, renewal)
+            self._renewal_forwarder.forward(lease_id, renewal, self._clock.seconds())
 
     def abandon_renewal(self, lease_id: int, renewal: RenewalWaiter) -> None:
         """Forget a forwarded renewal whose client has gone."""
         self._renewal_forwarder.abandon_renewal(lease_id, renewal)
 
-    def _on_renewal_unconfirmed(self, lease_id: int, renewal: RenewalWaiter, error: EtcdError) -> None:
-        """Handle a renewal for which leadership was not confirmed: a deposed leader passes it on."""
-        if self.handles_leases_locally:
-            _fail_renewal(renewal, error)
+    def _fail_or_start_over(
+        self, lease_id: int, renewal: RenewalWaiter, term: int, began_at: float, code: Code, message: str
+    ) -> None:
+        """Handle the failure of a renewal that a client has sent to this member, the leader of ``term``."""
+        if self._has_led_since(term):
+            renewal.fail(code, message)
         else:
-            self._renewal_forwarder.forward(lease_id, renewal)
+            self._renewal_forwarder.forward(lease_id, renewal, began_at)
 
     def handle_renewal(self, body: bytes) -> Deferred[bytes]:
         """Handle a renewal forwarded by a peer; raise `NoLeaderError` unless this member is the leader."""
@@ -286,8 +297,6 @@ class Leases:
         return confirmed.addCallback(lambda _: self._renew_batch(lease_ids))
 
     def _renew_batch(self, lease_ids: Sequence[int]) -> bytes:
-        if not self._is_leader:
-            raise NotPrimaryError
         now = self._clock.seconds()
         ttls = [
             None if lease_id in self._unapplied_lease_changes else self.lessor.renew(lease_id, now)
@@ -302,7 +311,7 @@ class Leases:
         Saving or applying an entry may take longer than a lease lasts, so only the renewal of a lease that is
         being granted or revoked waits for it.
         """
-        if not self._is_leader or lease_id not in self._unapplied_lease_changes:
+        if not self.is_leader or lease_id not in self._unapplied_lease_changes:
             self._renew_locally(lease_id, renewal)
             return
         try:
@@ -314,7 +323,7 @@ class Leases:
 
     def _renew_locally(self, lease_id: int, renewal: RenewalWaiter) -> None:
         lessor, now = self.lessor, self._clock.seconds()
-        if not self._is_leader:
+        if not self.is_leader:
             _fail_renewal(renewal, NotPrimaryError())
             return
         if lease_id == self._dependencies.apply_loop.revoking_lease_id:
@@ -338,14 +347,7 @@ class Leases:
                 _fail_renewal(renewal, error)
 
     def time_to_live(self, lease_id: int) -> tuple[int, int] | None:
-        """
-        Return a lease's remaining and granted TTL in seconds, or ``None`` if it does not exist.
-
-        Raises:
-            LeaderChangedError: This member is no longer the leader.
-        """
-        if not self.lessor.primary:
-            raise LeaderChangedError
+        """Return a lease's remaining and granted TTL in seconds, or ``None``. Only the leader knows them."""
         try:
             left, ttl = self.lessor.time_to_live(lease_id, self._clock.seconds())
         except LeaseNotFoundError:
@@ -397,7 +399,7 @@ class Leases:
     def _on_leadership_confirmed(self) -> None:
         """Revoke expired leases, now that a quorum has confirmed leadership."""
         self._is_confirming_leadership = False
-        if self._is_leader and not self.is_expiry_suspended:
+        if not self.is_expiry_suspended:
             self._revoke_expired_leases()
 
     def _on_leadership_unconfirmed(self, error: EtcdError) -> None:
@@ -466,6 +468,14 @@ def _fail_renewal(renewal: RenewalWaiter, error: EtcdError) -> None:
 
 def _to_int64(number: int) -> int:
     return number - (1 << 64) if number >> 63 else number
+
+
+class _OwnRenewal:
+    """A `RenewalWaiter` that passes a TTL to a client's renewal, and a failure to ``fail``."""
+
+    def __init__(self, renewal: RenewalWaiter, fail: Callable[[Code, str], None]) -> None:
+        self.renewed = renewal.renewed
+        self.fail = fail
 
 
 class _ForwardedRenewal:

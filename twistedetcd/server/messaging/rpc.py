@@ -98,11 +98,14 @@ class RPCDispatcher:
         response: Deferred[bytes] = self._transport.ask(member, kind, body, timeout_seconds)
         return response
 
-    def call_leader(self, kind: str, body: bytes, at_most_once: bool = False) -> Deferred[bytes]:
+    def call_leader(
+        self, kind: str, body: bytes, at_most_once: bool = False, began_at: float | None = None
+    ) -> Deferred[bytes]:
         """
         Send a peer RPC to the leader, retrying while the leader is unknown, deposed or unreachable.
 
         ``at_most_once`` prevents a retry after a timeout, when the RPC may already have taken effect.
+        ``began_at`` is when the request timeout began, if that was before this call.
 
         Raises:
             EtcdError: The leader's error; `NoLeaderError` or `TimeoutError` if no leader was reached.
@@ -111,7 +114,7 @@ class RPCDispatcher:
         if self._leader_rpcs_in_flight >= LEADER_RPCS_IN_FLIGHT_MAX:
             return fail(self.overload_rejections.refuse("leader_queries"))
         self._leader_rpcs_in_flight += 1
-        deadline = self._clock.seconds() + self._request_timeout_seconds
+        deadline = (self._clock.seconds() if began_at is None else began_at) + self._request_timeout_seconds
         return Deferred.fromCoroutine(
             self._call_leader_with_retries(kind, body, deadline, at_most_once)
         ).addBoth(self._on_leader_rpc_finished)
