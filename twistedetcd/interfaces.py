@@ -1518,6 +1518,7 @@ class IPeerTransport(Interface):
 
         Raises:
             EtcdError: The peer's error, or `TimeoutError` if no response arrived in time, for any reason.
+                If the request cannot be sent, it should fail at once, so that the caller can try again.
         """
 
     def active_since(member: int) -> float | None:

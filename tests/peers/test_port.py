@@ -260,6 +260,7 @@ class EstablishedConnectionTests(PeerPortCase):
 
     def test_rpc_response_with_unknown_id_or_wrong_sender_is_dropped(self) -> None:
         self.transport.add_peer(OTHER, ("http://nowhere/9999",))
+        self.connect_as_member(sender=OTHER)
         pending = self.transport.ask(OTHER, "word", b"", 1.0)
         remote = self.connect_as_member()
         for number in (1, 99):
@@ -506,18 +507,24 @@ class DialingTests(PeerPortCase):
         self.failureResultOf(pending, TimeoutError)
         self.assertIn(THEIRS, self.receiver.lost)
 
+    def test_rpc_fails_at_once_if_no_connection_can_carry_it(self) -> None:
+        self.transport.add_peer(THEIRS, ("http://x/2222",))
+        pending = [self.transport.ask(member, "word", b"", 1000.0) for member in (THEIRS, OTHER)]
+        self.clock.advance(0)
+        for response in pending:
+            self.failureResultOf(response, TimeoutError)
+
     def test_lost_connection_fails_only_the_rpcs_to_that_peer(self) -> None:
         accepted = self.listen_as(THEIRS), self.listen_as(OTHER)
-        pending = []
         for member in (THEIRS, OTHER):
             self.transport.add_peer(member, (f"http://x/{member:x}",))
-            pending.append(self.transport.ask(member, "word", b"", 1000.0))
         self.clock.advance(0.05)
         for connection, member in zip(accepted, (THEIRS, OTHER), strict=True):
             self.send_data(
                 connection[0],
                 frame(FrameKind.WELCOME, Hello(CLUSTER, member, OURS, Lane.URGENT, "").encode()),
             )
+        pending = [self.transport.ask(member, "word", b"", 1000.0) for member in (THEIRS, OTHER)]
         accepted[0][0].transport.abortConnection()
         self.clock.advance(0.01)
         self.failureResultOf(pending[0], TimeoutError)

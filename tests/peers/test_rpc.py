@@ -11,6 +11,10 @@ from twistedetcd.peers.native import rpc
 from twistedetcd.peers.native.frames import FrameKind
 
 
+def send(frame: bytes) -> bool:
+    return True
+
+
 class LimitTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(rpc, "OUTGOING_RPCS_MAX", 2)
@@ -24,13 +28,12 @@ class LimitTests(SynchronousTestCase):
 
     def test_limit_on_concurrent_outgoing_rpcs_applies_to_each_rpc_type_separately(self) -> None:
         """A slot is free again once its request has ended."""
-        sent = []
-        pending = [self.rpc.ask(2, kind, b"", 1, sent.append) for kind in ("top", "top", "top", "renew")]
+        pending = [self.rpc.ask(2, kind, b"", 1, send) for kind in ("top", "top", "top", "renew")]
         self.assertEqual([False, False, True, False], [response.called for response in pending])
         self.clock.advance(1)
         for response in pending:
             self.failureResultOf(response, TimeoutError)
-        self.assertNoResult(self.rpc.ask(2, "top", b"", 1, sent.append))
+        self.assertNoResult(self.rpc.ask(2, "top", b"", 1, send))
 
     def test_limit_on_concurrent_incoming_rpcs_applies_to_each_rpc_type_separately(self) -> None:
         """The excess gets an error that its sender retries."""

@@ -74,6 +74,8 @@ class SimulatedTransport:
         self._pending_rpcs: dict[int, tuple[Deferred[bytes], IDelayedCall]] = {}
         self._non_peer_sender_ids: dict[int, None] = {}
         self._activity_times_by_peer: dict[int, tuple[float, float]] = {}
+        self._disconnected_peer_ids: set[int] = set()
+        """The peers from which nothing has arrived since their connections closed."""
         self._reported_unreachable_at: dict[int, float] = {}
         self._probe_timer: IDelayedCall | None = None
 
@@ -148,11 +150,12 @@ class SimulatedTransport:
             return fail(TimeoutError())
         self._last_rpc_id += 1
         response: Deferred[bytes] = Deferred()
+        can_send = member in self.peers and member not in self._disconnected_peer_ids
         self._pending_rpcs[self._last_rpc_id] = (
             response,
-            self.clock.callLater(timeout_seconds, self._on_rpc_timeout, self._last_rpc_id),
+            self.clock.callLater(timeout_seconds if can_send else 0, self._on_rpc_timeout, self._last_rpc_id),
         )
-        if member in self.peers:
+        if can_send:
             self.send_packet(member, Lane.URGENT, f"ask {kind}", body, self._last_rpc_id)
         return response
 
@@ -190,6 +193,7 @@ class SimulatedTransport:
     def closed(self, member: int) -> None:
         """Mark a peer as inactive because its connections have closed."""
         self._activity_times_by_peer.pop(member, None)
+        self._disconnected_peer_ids.add(member)
         report_lost_proposals(self._raft_receiver, member)
         if self.running:
             self._outgoing_snapshots.abort(member)
@@ -203,6 +207,7 @@ class SimulatedTransport:
         if kind != "removed" and check_directories(receiver, sender, packet.directories, packet.origin):
             self._notify_sender_if_removed(sender)
             return
+        self._disconnected_peer_ids.discard(sender)
         now = self.clock.seconds()
         since, last = self._activity_times_by_peer.get(sender, (now, now))
         if sender not in self.peers:

@@ -16,6 +16,7 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.coordination.capabilities import (
     CAPABILITIES_RPC,
     CAPABILITY_POLL_SECONDS,
+    RECONNECTION_POLL_SECONDS,
     Capabilities,
     SavedCapabilities,
 )
@@ -26,6 +27,8 @@ FIRST_RELEASE_REPLY = UnsupportedError("this member does not answer 'capabilitie
 
 class FakePeers:
     """Responds to capability RPCs with a canned reply for each member."""
+
+    is_stopped = False
 
     def __init__(self) -> None:
         self.rpc = self
@@ -61,8 +64,14 @@ class CapabilitiesTests(SynchronousTestCase):
         self.capabilities = Capabilities(self.clock, self.cluster, 1, self.peers, saved)
         self.all_capabilities = self.successResultOf(self.peers.rpc.handlers[CAPABILITIES_RPC](b""))
 
-    def rejection_message(self, silently_misapplied: bool = False) -> str:
+    def check_and_wait(self, silently_misapplied: bool = False) -> Deferred[None]:
         checked = self.capabilities.check(KIND, silently_misapplied)
+        while not checked.called:
+            self.clock.advance(RECONNECTION_POLL_SECONDS)
+        return checked
+
+    def rejection_message(self, silently_misapplied: bool = False) -> str:
+        checked = self.check_and_wait(silently_misapplied)
         return str(self.failureResultOf(checked, NotCapableError).value)
 
     def test_capability_check_passes_when_all_members_support_the_request_kind(self) -> None:
@@ -94,7 +103,17 @@ class CapabilitiesTests(SynchronousTestCase):
     def test_unreachable_member_blocks_only_requests_that_old_releases_silently_misapply(self) -> None:
         self.peers.replies = {2: self.all_capabilities, 3: TimeoutError()}
         self.assertIn("member m3 has never reported", self.rejection_message(silently_misapplied=True))
-        self.successResultOf(self.capabilities.check(KIND))
+        self.successResultOf(self.check_and_wait())
+
+    def test_upgraded_member_that_is_reconnecting_is_not_taken_for_an_old_one(self):
+        self.peers.replies = {2: self.all_capabilities, 3: FIRST_RELEASE_REPLY}
+        self.rejection_message()
+        self.peers.replies[3] = TimeoutError()
+        checked = self.capabilities.check(KIND)
+        self.clock.pump([RECONNECTION_POLL_SECONDS] * 5)
+        self.peers.replies[3] = self.all_capabilities
+        self.clock.advance(RECONNECTION_POLL_SECONDS)
+        self.successResultOf(checked)
 
     def test_member_that_never_started_does_not_block_the_capability_check(self):
         self.cluster.add(Member(4, ("http://4:2380",), name="initial"))

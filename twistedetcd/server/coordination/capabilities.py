@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -32,6 +33,8 @@ from twistedetcd.util.timer import Timer
 
 CAPABILITY_POLL_SECONDS = 2.0
 """Interval at which members of an unknown or older release are asked again."""
+RECONNECTION_POLL_SECONDS = 0.1
+"""Interval at which a check asks a disconnected member again, for as long as one RPC may take."""
 CAPABILITIES_RPC = "capabilities"
 """The peer RPC that returns a member's capabilities, separated by spaces."""
 ETCD_CAPABILITY = "etcd"
@@ -80,6 +83,7 @@ class Capabilities:
     def __init__(
         self, clock: IReactorTime, cluster: Cluster, local_id: int, peers: Peers, saved: SavedCapabilities
     ) -> None:
+        self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
         self._peers = peers
@@ -133,7 +137,7 @@ class Capabilities:
             queried_ids.update(member.id for member in members)
             await DeferredList(
                 [
-                    self._query_capabilities(peer.id)
+                    Deferred.fromCoroutine(self._await_capabilities(peer))
                     for peer in members
                     if self._should_await_capabilities(peer)
                 ]
@@ -144,6 +148,14 @@ class Capabilities:
                     raise NotCapableError(f"{_describe_member(member)} {_PEER_NEVER_REPLIED_MESSAGE}")
                 if known is not None and kind not in known:
                     raise NotCapableError(f"{_describe_member(member)} {_EARLIER_RELEASE_MESSAGE}")
+
+    async def _await_capabilities(self, member: Member) -> None:
+        """Ask a member, and give it time to reconnect if it could block an entry: it may just be upgraded."""
+        deadline = self._clock.seconds() + RPC_TIMEOUT_SECONDS
+        while not (await self._query_capabilities(member.id) or self._has_current_capabilities(member)):
+            if self._clock.seconds() >= deadline or self._peers.is_stopped:
+                return
+            await deferLater(self._clock, RECONNECTION_POLL_SECONDS)
 
     async def any_peer_lacks_capability(self, capability: str) -> bool:
         """Return whether any peer is known to lack a capability, first querying reconnected peers."""
@@ -203,14 +215,15 @@ class Capabilities:
         connected = self._peers.active_since(member.id) is not None
         return connected or (has_member_ever_started(member) and not self._has_current_capabilities(member))
 
-    def _query_capabilities(self, member: int) -> Deferred[None]:
+    def _query_capabilities(self, member: int) -> Deferred[bool]:
+        """Ask a member and record its reply; fire with whether it replied."""
         reply = self._peers.rpc.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _capabilities_from_error)
         return names.addCallback(self._record_peer_capabilities, member)
 
-    def _record_peer_capabilities(self, names: frozenset[str] | None, member: int) -> None:
+    def _record_peer_capabilities(self, names: frozenset[str] | None, member: int) -> bool:
         if names is None:
-            return
+            return False
         self._replying_connection_start[member] = self._peers.active_since(member)
         if ETCD_CAPABILITY in names:
             names = _GO_ETCD_CAPABILITIES
@@ -219,6 +232,7 @@ class Capabilities:
             self._save_capabilities()
         for notify in self.on_capabilities_received:
             notify(member)
+        return True
 
     def _save_capabilities(self) -> None:
         lines = [
