@@ -127,9 +127,10 @@ class UnaryLeaseTests(LeaseCase):
     def test_time_to_live_needs_a_leader_but_listing_leases_does_not(self) -> None:
         self.grant(7)
         self.member.leases.become_follower()
-        no_leader = (Code.UNAVAILABLE, "etcdserver: no leader")
-        self.assertEqual(no_leader, self.refused(f"{LEASE}TimeToLive", LeaseTimeToLiveRequest(ID=7)))
+        query = self.begin(f"{LEASE}TimeToLive", LeaseTimeToLiveRequest(ID=7))
         self.assertEqual([7], self.leases())
+        self.running.pump(7.2)
+        self.assertEqual((Code.UNAVAILABLE, "etcdserver: no leader"), query.status)
 
 
 class KeepAliveTests(LeaseCase):
@@ -259,12 +260,15 @@ class KeepAliveTests(LeaseCase):
         assert call.status is not None
         self.assertEqual(Code.INTERNAL, call.status[0])
 
-    def test_keepalive_fails_when_there_is_no_leader(self) -> None:
+    def test_keepalive_fails_after_a_request_timeout_without_a_leader(self) -> None:
         self.grant(7)
         self.member.leases.become_follower()
         call, receiver = self.open()
         self.renew(receiver, 7)
-        self.assertEqual((Code.UNAVAILABLE, "etcdserver: no leader"), call.status)
+        self.running.pump(6.8)
+        self.assertIsNone(call.status)
+        self.running.pump(0.4)
+        self.assertEqual(Code.UNAVAILABLE, call.status[0])
 
     def test_keepalive_stream_with_an_invalid_client_version_is_rejected_on_opening(self) -> None:
         call, _ = self.open((b"client-api-version", b"\xff"))
