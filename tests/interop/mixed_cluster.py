@@ -121,3 +121,15 @@ class MixedMembers(Members):
         self.assert_running()
         states = eventually(lambda: {name: state(name) for name in self.live}, "the members' states")
         assert all(one == states[self.live[0]] for one in states.values()), states
+
+
+class TwoPrograms(MixedMembers):
+    """A member whose name starts with ``other`` runs ``other_program``."""
+
+    def __init__(self, directory, names, other_program, **options):
+        self._other_program = other_program
+        super().__init__(directory, names, **options)
+
+    def make(self, name, *flags):
+        self._ours = self._other_program if name.startswith("other") else [script("twistedetcd")]
+        return super().make(name, *flags)

@@ -4,26 +4,14 @@ import sys
 from pathlib import Path
 
 from tests.interop.clusters import ClusterCase
-from tests.interop.mixed_cluster import MixedMembers, eventually
+from tests.interop.mixed_cluster import TwoPrograms, eventually
 from tests.interop.proxy import Proxy
-from tests.interop.servers import reference_etcd, script
+from tests.interop.servers import reference_etcd
 from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberPromoteRequest
 
 PUTS = 20
-
-
-class TwoPrograms(MixedMembers):
-    """A member whose name starts with ``other`` runs ``other_program``."""
-
-    def __init__(self, directory, names, other_program, **options):
-        self._other_program = other_program
-        super().__init__(directory, names, **options)
-
-    def make(self, name, *flags):
-        self._ours = self._other_program if name.startswith("other") else [script("twistedetcd")]
-        return super().make(name, *flags)
 
 
 @if_long

@@ -6,6 +6,7 @@ from twistedetcd.errors import LeaderFailedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
 from twistedetcd.raft.types import MessageType
+from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.leases.forwarding import RENEW_BATCH_RPC
 
 LEASE, TTL = 1, 60
@@ -60,6 +61,42 @@ class ReadTests(LeaderChangeScenario):
         self.ask(self.old, pb.MoveLeaderRequest(targetID=successor.member_id))
         self.run_for(0.2)
         self.assertIsInstance(self.successResultOf(read), pb.RangeResponse)
+
+    def read_behind_a_late_answer(self):
+        """Count the keys seen by a read that arrives between a put and the answer to an older request."""
+        follower, successor = self.followers
+
+        def hold_at_follower(*kinds):
+            return self.world.network.hold(
+                lambda packet: packet.to == follower.member_id and is_message(*kinds)(packet)
+            )
+
+        answers, appends = hold_at_follower(MessageType.READ_INDEX_RESP), hold_at_follower(MessageType.APP)
+        self.ask(follower, pb.RangeRequest(key=b"k"))
+        self.run_for(0.05)
+        self.request_and_wait(pb.PutRequest(key=b"k"), self.old)
+        later = self.ask(follower, pb.RangeRequest(key=b"k"))
+        self.run_for(0.05)
+        answers.end()
+        self.run_for(0.05)
+        self.move_leader(successor)
+        appends.end()
+        self.run_for(1)
+        return self.successResultOf(later).count
+
+    def test_answer_does_not_confirm_a_read_that_arrived_after_its_request(self):
+        self.assertEqual(1, self.read_behind_a_late_answer())
+
+    def test_detects_answer_that_confirms_a_read_which_arrived_after_its_request(self):
+        handle_read_states = ReadIndex.handle_read_states
+
+        def confirm_all(tracker, states, applied):
+            tracker._reads_in_flight += tracker.queued_reads
+            tracker.queued_reads.clear()
+            handle_read_states(tracker, states, applied)
+
+        self.patch(ReadIndex, "handle_read_states", confirm_all)
+        self.assertEqual(0, self.read_behind_a_late_answer())
 
     def test_waiting_lock_call_survives_the_change(self):
         follower, successor = self.followers

@@ -298,7 +298,7 @@ class MutationTests(SynchronousTestCase):
 
     def test_detects_deposed_leader_still_managing_leases(self) -> None:
         self.patch(Leases, "become_follower", lambda leases: None)
-        self.patch(Leases, "_is_leader", property(lambda leases: leases.lessor.primary))
+        self.patch(Leases, "is_leader", property(lambda leases: leases.lessor.primary))
         self.assert_caught()
 
     def test_detects_renewal_that_ignores_unapplied_revocations(self) -> None:
