@@ -113,7 +113,11 @@ class EndpointTests(CtlCase):
                 return fail(errors[endpoints[0]])
             header = {"cluster_id": int(endpoints[0][0], 16)}
             if path.endswith("Status"):
-                return succeed(StatusResponse(header=header))
+                return succeed(StatusResponse(header=header, isLearner="learner" in endpoints[0]))
+            if path.endswith("MemberList"):
+                self.assertNotIn("learner", endpoints[0])
+                own = Member(ID=1, clientURLs=["twin" if "twin" in endpoints[0] else "original"])
+                return succeed(MemberListResponse(header={**header, "member_id": 1}, members=[own]))
             return succeed(WarningsResponse(header=header, members=self.members))
 
         return Mock(call=call)
@@ -122,7 +126,7 @@ class EndpointTests(CtlCase):
         return self.run_line(f"--endpoints={endpoints} check cluster {flags}")
 
     def test_any_number_of_addresses_of_one_cluster_is_no_fault(self):
-        self.assertEqual((0, "No warnings; checked 1 of 1 member.\n", ""), self.check("a1,a2,a1"))
+        self.assertEqual((0, "No warnings; checked 1 of 1 member.\n", ""), self.check("a1,a2,a1,a-learner"))
 
     def test_endpoints_of_another_cluster_fail_the_check_whichever_cluster_reports(self):
         for endpoints, expected in ("a1,a2,b1", r"b1: .*ID b.*ID a"), ("b1,a1,a2", r"a1, a2: .*ID a.*ID b"):
@@ -132,6 +136,11 @@ class EndpointTests(CtlCase):
         report = json.loads(self.check("a1,b1", "-w json").output)
         self.assertFalse(report["healthy"])
         self.assertEqual([{"endpoint": "b1", "status": "other_cluster", "message": ANY}], report["endpoints"])
+
+    def test_two_clusters_with_the_same_ids_are_told_apart_by_their_urls(self):
+        result = self.check("a1,a-twin")
+        self.assertEqual(1, result.status)
+        self.assertRegex(result.output, r"^a1, a-twin: other_cluster: .*different clusters.*\n1 warning")
 
     def test_endpoint_with_other_users_fails_the_check(self):
         result = self.check("a1,denied")

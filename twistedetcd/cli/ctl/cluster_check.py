@@ -75,7 +75,7 @@ def _find_endpoint_problems(
     if not any(member.error for member in report.members):
         findings += [
             _EndpointFinding(endpoint, "unchecked", f"Its cluster is unknown: {error.message}.")
-            for endpoint, _, error in results
+            for endpoint, _, _, error in results
             if error is not None and endpoint not in others
         ]
     return findings

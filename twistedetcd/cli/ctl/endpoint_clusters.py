@@ -7,25 +7,27 @@ other, so neither can notice that clients are given the addresses of both.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, gatherResults
 
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.client.channel import MEMBER_LIST_PATH
 from twistedetcd.errors import AuthFailedError, EtcdError
-from twistedetcd.pb.rpc_pb2 import StatusRequest
+from twistedetcd.pb.rpc_pb2 import Member, MemberListRequest, StatusRequest
 
 STATUS_PATH = "/etcdserverpb.Maintenance/Status"
 """Learners, members without a quorum and Go etcd all serve it."""
 
 
 class EndpointCluster(NamedTuple):
-    """The cluster ID that an endpoint reported, or else the error of its call."""
+    """An endpoint's cluster ID and, if known, its own entry in the member list; or else its error."""
 
     endpoint: str
-    cluster_id: int | None
-    error: EtcdError | None
+    cluster_id: int | None = None
+    member: Member | None = None
+    error: EtcdError | None = None
 
 
 async def ask_endpoints_for_cluster(ctl: Invocation) -> list[EndpointCluster]:
@@ -39,25 +41,48 @@ async def ask_endpoints_for_cluster(ctl: Invocation) -> list[EndpointCluster]:
 
 async def _ask(ctl: Invocation, endpoint: str) -> EndpointCluster:
     channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
+    seconds = ctl.global_flag_values["command-timeout"]
     try:
-        status = await channel.call(STATUS_PATH, StatusRequest(), ctl.global_flag_values["command-timeout"])
+        status = await channel.call(STATUS_PATH, StatusRequest(), seconds)
+        if status.isLearner:  # it does not serve the member list
+            return EndpointCluster(endpoint, status.header.cluster_id)
+        listed = await channel.call(MEMBER_LIST_PATH, MemberListRequest(), seconds)
     except EtcdError as error:
-        return EndpointCluster(endpoint, None, error)
-    return EndpointCluster(endpoint, status.header.cluster_id, None)
+        return EndpointCluster(endpoint, error=error)
+    member_id = listed.header.member_id
+    own = next((member for member in listed.members if member_id == member.ID), None)
+    return EndpointCluster(endpoint, status.header.cluster_id, own)
 
 
-def describe_other_clusters(results: Iterable[EndpointCluster], cluster_id: int) -> dict[str, str]:
+def _has_twin(member: Member, results: Sequence[EndpointCluster]) -> bool:
+    """
+    Return whether another endpoint serves a different member that has the same ID.
+
+    IDs are derived from the peer URLs and the cluster token, so all single-member clusters that keep the
+    defaults have the same ones.  One member at two addresses gives the same description of itself at both.
+    """
+    return any(
+        one.member is not None and one.member.ID == member.ID and one.member != member for one in results
+    )
+
+
+def describe_other_clusters(results: Sequence[EndpointCluster], cluster_id: int) -> dict[str, str]:
     """Return a message for each endpoint that does not belong to the cluster with this ID."""
     advice = (
         "Clients that use these endpoints can get different data. Correct --endpoints or, if a member has "
         "started a cluster of its own, stop it and replace it."
     )
     messages = {}
-    for endpoint, other_id, error in results:
+    for endpoint, other_id, member, error in results:
         if other_id not in (None, cluster_id):
             messages[endpoint] = (
                 f"It belongs to another cluster (ID {other_id:x}) than the members that were checked "
                 f"(ID {cluster_id:x}). {advice}"
+            )
+        elif member is not None and _has_twin(member, results):
+            messages[endpoint] = (
+                "These belong to different clusters: they have the same member ID, but different names or "
+                f"URLs. {advice}"
             )
         elif isinstance(error, AuthFailedError):
             messages[endpoint] = (
