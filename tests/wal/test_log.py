@@ -16,7 +16,8 @@ from tests.logs import captured_logs
 from twistedetcd.errors import WALClosedError, WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered, RunInThread
-from twistedetcd.raft.types import ConfState, Entry, EntryType, HardState
+from twistedetcd.raft.changebytes import encode_conf_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import entry
 from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES
@@ -778,6 +779,42 @@ class SlowDiskTests(WALTestCase):
 
     def test_fsync_of_exactly_one_second_logs_no_warning(self) -> None:
         self.assertEqual([], self.warnings(1.0))
+
+
+class ForcedNewClusterTests(WALTestCase):
+    """etcd's ``--force-new-cluster`` overwrites the uncommitted entries without beginning a new term."""
+
+    LOG = (Entry(2, 1, b"committed"), Entry(2, 2, b"uncommitted"), Entry(2, 3, b"uncommitted"))
+    REMOVAL = ConfChange(0, ConfChangeType.REMOVE_NODE, 7)
+
+    def change_entry(self, index: int, change: ConfChange) -> Entry:
+        kind, data = encode_conf_change(change)
+        return Entry(2, index, data, kind)
+
+    def read_after_overwrite(self, later: Entry, term: int = 2) -> list[Entry]:
+        self.setUp()
+        wal = self.create()
+        self.save(wal, *self.LOG, state=HardState(term, 1, 1))
+        self.save(wal, later)
+        wal.close()
+        return verify(self.disk, "wal").entries
+
+    def test_forced_membership_change_replaces_the_uncommitted_entries_of_its_term(self) -> None:
+        for change in self.REMOVAL, ConfChange(0, ConfChangeType.ADD_NODE, 1):
+            forced = self.change_entry(2, change)
+            self.assertEqual([self.LOG[0], forced], self.read_after_overwrite(forced))
+
+    def test_any_other_conflict_within_a_term_is_corruption(self) -> None:
+        for name, later, term in (
+            ("committed entry", self.change_entry(1, self.REMOVAL), 2),
+            ("earlier term", self.change_entry(2, self.REMOVAL), 3),
+            ("client's request", self.change_entry(2, self.REMOVAL._replace(id=5)), 2),
+            ("other change", self.change_entry(2, self.REMOVAL._replace(type=ConfChangeType.UPDATE_NODE)), 2),
+            ("invalid change", Entry(2, 2, b"\xff", EntryType.CONF_CHANGE), 2),
+            ("normal entry", self.change_entry(2, self.REMOVAL)._replace(type=EntryType.NORMAL), 2),
+        ):
+            with self.subTest(name), self.assertRaisesRegex(WALCorruptError, "conflicts with an earlier"):
+                self.read_after_overwrite(later, term)
 
 
 class WrongRecordTypeTests(WALTestCase):

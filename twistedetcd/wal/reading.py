@@ -8,7 +8,9 @@ from contextlib import closing
 
 from twistedetcd.errors import WALCorruptError, WALDamagedError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, Recovered
-from twistedetcd.raft.types import Entry, EntryType, HardState
+from twistedetcd.raft.changebytes import decode_conf_change
+from twistedetcd.raft.errors import ConfChangeError
+from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 from twistedetcd.wal.record import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 from twistedetcd.wal.scanner import RecordScanner
 from twistedetcd.wal.segments import list_segments, segments_from_index
@@ -188,7 +190,8 @@ class WALReader:
         """Drop the entries from ``entry.index`` on, which a new leader has overwritten."""
         entries, index = self.entries, entry.index
         position = index - entries[0].index
-        if position >= 0 and entries[position] != entry and entries[position].term == entry.term:
+        is_conflict = position >= 0 and entries[position] != entry and entries[position].term == entry.term
+        if is_conflict and not _is_forced_by_etcd(entry, self.hard_state):
             raise ValueError(f"entry {index} conflicts with an earlier entry of the same term {entry.term}")
         del entries[max(position, 0) :]
         self._buffered_entry_bytes = sum([len(kept.data) for kept in entries])
@@ -214,6 +217,23 @@ class WALReader:
         self.snapshots.append(snapshot)
         if snapshot[:2] == (self._snapshot_index, self._snapshot_term):
             self._has_seen_start_snapshot = True
+
+
+def _is_forced_by_etcd(entry: Entry, state: HardState) -> bool:
+    """
+    Return whether etcd's ``--force-new-cluster`` may have written an entry after this hard state.
+
+    It overwrites the uncommitted entries without beginning a new term. It adds its own member if that is not
+    listed, and removes the others. No client requested these changes, so they have no request ID.
+    """
+    if entry.type != EntryType.CONF_CHANGE or entry.index <= state.commit or entry.term != state.term:
+        return False
+    try:
+        change = decode_conf_change(entry)
+    except ConfChangeError:
+        return False
+    forced_types = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
+    return isinstance(change, ConfChange) and not change.id and change.type in forced_types
 
 
 def read_metadata(files: IFiles, directory: str) -> bytes | None:
