@@ -6,6 +6,7 @@ import fcntl
 import io
 import json
 import os
+import re
 import shutil
 import struct
 import sys
@@ -512,6 +513,16 @@ class ToEtcdTests(ConversionCase):
         self.with_refused_transaction(9, (removal, kind))
         self.convert_back_to_etcd()
         self.assert_applied(10, (1,))
+
+    def test_conversion_warns_only_of_changes_that_are_not_known_to_be_committed(self):
+        """The last entry is empty, like the first of a leader's term, and so is no change."""
+        encoder = RequestEncoder(1 << 48)
+        puts = [Entry(2, index, encoder.encode("put", b"\x0a\x01p")) for index in (8, 9)]
+        for commit, counts in ((7, ["2"]), (8, ["1"]), (9, [])):
+            self.create([*ENTRIES, *puts, Entry(2, 10)], state=STATE._replace(commit=commit))
+            self.convert_backend()
+            printed = utl("convert", f"--data-dir={self.data}", "--to=etcd")
+            self.assertEqual(counts, re.findall(r"Warning: (\d+) changes are only in the WAL", printed))
 
     def test_peer_url_that_etcd_cannot_parse_prevents_conversion(self):
         context = Member(4, ("http://${IP}:2380",)).to_conf_change_context()

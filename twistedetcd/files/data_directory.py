@@ -95,7 +95,7 @@ class DataDirectory:
     @classmethod
     def of_store(cls, store: StoreDirectory) -> DataDirectory:
         """Return the layout that has this `store`."""
-        return cls.of_member(os.path.dirname(store.path))
+        return cls.of_member(os.path.dirname(os.path.abspath(store.path)))
 
     @classmethod
     def is_database_path(cls, path: str) -> bool:

@@ -6,7 +6,7 @@ import io
 import json
 import os
 import shutil
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import chdir, redirect_stderr, redirect_stdout
 from typing import Any
 from unittest import mock
 
@@ -23,7 +23,7 @@ from twistedetcd.cli.utl import members
 from twistedetcd.cli.utl.commands import UTL_TOOL
 from twistedetcd.cli.utl.main import run
 from twistedetcd.mvcc.hash import KeyValueHash
-from twistedetcd.pb.rpc_pb2 import CompactionRequest, LeaseGrantRequest, PutRequest
+from twistedetcd.pb.rpc_pb2 import CompactionRequest, LeaseGrantRequest, PutRequest, TxnRequest
 from twistedetcd.service import EtcdService
 from twistedetcd.snap import install as install_module
 
@@ -424,6 +424,35 @@ class KilledMemberTests(UtlCase):
                 status, _, err = self.run_command(*command)
                 self.assertEqual(0, status, err)
                 self.assertEqual(directory == killed, "only in the WAL" in err, command)
+
+    @inlineCallbacks
+    def test_no_command_warns_after_a_clean_stop_whose_last_request_changed_nothing(self) -> Any:
+        etcd = yield self.start_member(self.directory)
+        yield etcd.member.committer.flush()
+        unmet = TxnRequest(compare=[{"key": b"k", "version": 77}], success=[{"request_put": {"key": b"k"}}])
+        yield propose(etcd, "txn", unmet)
+        yield etcd.stopService()
+        for command in (
+            ("snapshot", "status", self.directory),
+            ("convert", f"--data-dir={self.directory}", "--to=etcd"),
+        ):
+            status, _, err = self.run_command(*command)
+            self.assertEqual(0, status, err)
+            self.assertNotIn("WAL", err)
+
+    @inlineCallbacks
+    def test_a_reader_finds_the_wal_from_any_working_directory(self) -> Any:
+        etcd = yield self.start_member(self.directory, "--backend-batch-interval=1h")
+        yield put(etcd, b"late", b"")
+        killed = f"{self.directory}.killed"
+        shutil.copytree(self.directory, killed)
+        yield etcd.stopService()
+        for start in "", "member", "member/snap":
+            for path in os.path.relpath("member/snap/db", start or "."), os.path.relpath(".", start or "."):
+                with chdir(os.path.join(self.directory, start)):
+                    self.run_successfully("snapshot", "status", path)
+                with chdir(os.path.join(killed, start)):
+                    self.assertIn("only in the WAL", self.run_command("snapshot", "status", path)[2])
 
     def test_a_reader_warns_if_the_wal_is_in_another_directory(self) -> None:
         shutil.move(f"{self.directory}/member/wal", f"{self.directory}.wal")

@@ -235,14 +235,15 @@ class Committer:
 
     def stop(self) -> Deferred[None]:
         """
-        Commit the remaining writes unless aborted; fires once the backend is idle.
+        Commit the remaining writes unless aborted; fires once the backend is idle. Call it between entries.
 
         Raises:
             BackendError: The final commit failed.
         """
         self._batch_interval_timer.stop()
         if self._abort_reason is None:
-            return self.flush()
+            # Without the index of entries that changed nothing, the store would seem to be behind the WAL.
+            return self.flush(stamp_index=True)
         if not self._is_committing:
             return succeed(None)
         idle: Deferred[None] = Deferred()
