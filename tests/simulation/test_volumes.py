@@ -7,6 +7,7 @@ from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest
 from twistedetcd.server.auto.admission import ABANDONED_SECONDS_MIN
 from twistedetcd.server.coordination.notes import NoteKeeper
+from twistedetcd.startup.volume import CHECK_SECONDS, VolumeMonitor
 from twistedetcd.testing.simulation.auto.forks import recover, restore, take_backup
 
 
@@ -76,6 +77,14 @@ class LateVolumeTests(VolumeScenario):
         machine.files.mount(volume)
         self.wait_until(lambda: self.counts["promote"] == 2, 90)
         self.assertEqual(["member", f"member.replaced-{old_id:x}"], self.data_names(machine))
+
+    def test_unexpected_error_is_logged_and_the_volume_is_checked_again(self):
+        self.form()
+        fault = self.patch(VolumeMonitor, "_has_other_identity", lambda monitor: 1 / 0)
+        self.run_for(3 * CHECK_SECONDS)
+        fault.restore()
+        self.run_for(1)
+        self.assertGreater(len(self.flushLoggedErrors(ZeroDivisionError)), len(self.machines))
 
     @if_long
     def test_member_returns_whenever_its_volume_arrives(self):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred, DeferredList
@@ -19,7 +19,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.alarms import CORRUPT
-from twistedetcd.errors import BadAnswerError, EtcdError, LongReadEndedError, MemberError
+from twistedetcd.errors import (
+    BadAnswerError,
+    CorruptError,
+    DataDamagedError,
+    EtcdError,
+    LongReadEndedError,
+    MemberError,
+)
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
 from twistedetcd.server.consensus.intake import RequestIntake
@@ -39,6 +46,16 @@ UNKNOWN_MEMBER_ID = 0
 """The member id in an alarm when the corrupt member cannot be identified."""
 
 
+class CheckedStore(NamedTuple):
+    """The store, as `CorruptionChecker` needs it."""
+
+    hasher: StoreHasher
+    get_compact_revision: Callable[[], int]
+    build_damage_error: Callable[[str], DataDamagedError]
+    """Returns the error for a finding, with the store's path and the operator's next step."""
+    report_damage: Callable[[DataDamagedError], None]
+
+
 class CorruptionChecker:
     """Compares this member's store hash with its peers', and serves their hash requests."""
 
@@ -47,21 +64,19 @@ class CorruptionChecker:
     def __init__(
         self,
         clock: IReactorTime,
-        hashes: StoreHasher,
+        store: CheckedStore,
         intake: RequestIntake,
         peers: Peers,
         others: Callable[[], Iterable[int]],
         alarm: Callable[[int, int], None],
-        compacted_to: Callable[[], int],
     ) -> None:
         self._clock = clock
         self._local_id = peers.member_id
-        self._store_hasher = hashes
+        self._store = store
         self._intake = intake
         self._peers = peers
         self._get_peer_ids = others
         self._raise_corrupt_alarm = alarm
-        self._get_compact_revision = compacted_to
         self._last_checked_revision = 0
         self._periodic_checks: list[_PeriodicCorruptionCheck] = []
         for kind in (HASH_KV_RPC, ETCD_HASH_KV_RPC):
@@ -85,7 +100,7 @@ class CorruptionChecker:
 
     async def check_at_compact_revision(self) -> None:
         """Compare hashes at the compact revision, unless all members were already compared there."""
-        revision = self._get_compact_revision()
+        revision = self._store.get_compact_revision()
         if revision > self._last_checked_revision and await self.check(revision):
             self._last_checked_revision = revision
 
@@ -139,9 +154,23 @@ class CorruptionChecker:
             local_member_id=f"{self._local_id:x}",
         )
 
+    async def _hash_store(self, revision: int) -> KeyValueHash:
+        """Return this member's hash. If damage prevents that, report it and raise `CorruptError`."""
+        try:
+            local_hash: KeyValueHash = await self._store.hasher.hash(revision)
+        except DecodeError:
+            damage = self._store.build_damage_error("a record cannot be decoded")
+        except DataDamagedError as error:
+            damage = error
+        else:
+            return local_hash
+        # There is no hash to compare, so the leader cannot raise an alarm for this member.
+        self._store.report_damage(damage)
+        raise CorruptError(str(damage))
+
     async def _collect_peer_hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
         """Return this member's hash and the peers' hashes that have the same compact revision."""
-        local_hash: KeyValueHash = await self._store_hasher.hash(revision)
+        local_hash = await self._hash_store(revision)
         connected = self._peers.connected()
         members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
@@ -165,7 +194,7 @@ class CorruptionChecker:
 
     async def _build_hash_response(self, kind: str, revision: int) -> bytes:
         await self._intake.wait_for_read_index(for_learners=True)
-        found = await self._store_hasher.hash(revision)
+        found = await self._hash_store(revision)
         return HashKVResponse(
             hash=found.hash if kind == ETCD_HASH_KV_RPC else found.hash_of_older_releases,
             compact_revision=found.compact_revision,
@@ -197,7 +226,7 @@ def _ignore_peer_hash_failure(failure: Failure) -> None:
 
 
 class _PeriodicCorruptionCheck:
-    """Runs a corruption check repeatedly, with a pause between runs."""
+    """Runs a corruption check repeatedly, with a pause between runs, however a run ends."""
 
     _log = Logger()
 
@@ -229,9 +258,11 @@ class _PeriodicCorruptionCheck:
         )
 
     def _on_check_failed(self, failure: Failure) -> None:
-        failure.trap(EtcdError)
-        self._log.warn("failed to run the corruption check: {reason}", reason=failure.getErrorMessage())
-        drop_traceback(failure)
+        if failure.check(EtcdError):
+            self._log.warn("failed to run the corruption check: {reason}", reason=failure.getErrorMessage())
+            drop_traceback(failure)
+        else:
+            self._log.failure("the corruption check failed unexpectedly", failure)
 
     def _on_check_finished(self, _: object) -> None:
         self._is_check_in_progress = False

@@ -28,6 +28,7 @@ from twistedetcd.apply.quota import QuotaApplier
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import build_applier_chain
+from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import Config
@@ -63,7 +64,7 @@ from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.records import PeerRecords
-from twistedetcd.server.corruption import CorruptionChecker
+from twistedetcd.server.corruption import CheckedStore, CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
 from twistedetcd.server.leases.manager import LeaseDependencies, Leases
@@ -519,9 +520,7 @@ class MemberAssembly:
         return BackgroundControllers(
             leases=Leases(clock, self.disk.lessor, context, election_seconds, config.request_timeout_seconds),
             alarm_controller=alarm_controller,
-            corruption_checker=self._build_corruption_checker(
-                storage.store_hasher, consensus, alarm_controller
-            ),
+            corruption_checker=self._build_corruption_checker(storage, consensus, alarm_controller),
             stall_monitor=stalls,
             automatic_actions=actions,
             warnings=monitoring.warnings,
@@ -598,17 +597,22 @@ class MemberAssembly:
         return AutoMembership(context, options, host.send_auto_request, self._failure_signal)
 
     def _build_corruption_checker(
-        self, hashes: StoreHasher, consensus: ConsensusComponents, alarm_controller: AlarmController
+        self, storage: StorageComponents, consensus: ConsensusComponents, alarm_controller: AlarmController
     ) -> CorruptionChecker:
         config, clustering = self._config, consensus.clustering
+        store = CheckedStore(
+            storage.store_hasher,
+            lambda: self.disk.store.compact_revision,
+            lambda finding: store_damaged_error(self.disk.backend.path, finding),
+            storage.snapshot_transfer.report_damage,
+        )
         corruption = CorruptionChecker(
             self._host_environment.clock,
-            hashes,
+            store,
             consensus.intake,
             clustering.peers,
             clustering.peer_ids,
             alarm_controller.activate,
-            lambda: self.disk.store.compact_revision,
         )
         if config.corrupt_check_time_seconds > 0:
             corruption.add_periodic_check(config.corrupt_check_time_seconds, corruption.check)

@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.config import Config
@@ -104,6 +105,8 @@ class VolumeMonitor:
     Its open files are then hidden, and it would create new ones among the other member's.
     """
 
+    _log = Logger()
+
     def __init__(
         self,
         host: HostEnvironment,
@@ -129,7 +132,7 @@ class VolumeMonitor:
     def _check(self) -> None:
         if not self._is_reading:
             self._is_reading = True
-            self._run_in_worker(self._has_other_identity).addCallback(self._on_read)
+            self._run_in_worker(self._has_other_identity).addBoth(self._on_read)
 
     def _has_other_identity(self) -> bool:
         # A missing or unreadable file is no reason to stop: the open files may be the only copy of the data.
@@ -138,8 +141,10 @@ class VolumeMonitor:
             return record is not None and record.owner is not None and record.identity != self._identity
         return False
 
-    def _on_read(self, has_other_identity: bool) -> None:
+    def _on_read(self, result: bool | Failure) -> None:
         self._is_reading = False
-        if has_other_identity and self._timer.is_pending:
+        if isinstance(result, Failure):
+            self._log.failure("checking the data directory's identity failed unexpectedly", result)
+        elif result and self._timer.is_pending:
             reason = f"{self._directory.path} now holds another member's data, as if it was mounted late"
             self._failed(Failure(DirectoryChangedError(reason)))

@@ -153,6 +153,16 @@ class VerifierTests(SynchronousTestCase):
         self.run_slices()
         self.assertEqual(([None], []), (self.reports, list(self.verifier.warnings())))
 
+    def test_unexpected_error_is_logged_and_the_scan_is_retried(self):
+        with patch.object(self.backend, "read", side_effect=ZeroDivisionError("a plugin's bug")):
+            self.clock.advance(DAY)
+        self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
+        [warning] = self.verifier.warnings()
+        self.assertIn("a plugin's bug", warning.message)
+        self.clock.advance(verification.RETRY_SECONDS)
+        self.run_slices()
+        self.assertEqual(([None], []), (self.reports, list(self.verifier.warnings())))
+
     def test_stop_during_a_scan_leaves_no_timer(self):
         self.clock.advance(DAY)
         self.verifier.stop()

@@ -124,7 +124,7 @@ class SnapshotTransfer:
 
     Attributes:
         on_snapshot_loaded: Called with `LoadedState.activate`.
-        on_damage_found: Called when a snapshot finds the store damaged.
+        on_damage_found: Called when a snapshot or a corruption check finds the store damaged.
         known_damage: While this message is set, no snapshot is created.
         snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
@@ -234,9 +234,9 @@ class SnapshotTransfer:
         except BaseException as error:
             view.close()
             if isinstance(error, DataDamagedError):
-                self._report_damage(error)
+                self.report_damage(error)
             raise
-        return snapshot, _DamageReportingSnapshot(image, self._report_damage)
+        return snapshot, _DamageReportingSnapshot(image, self.report_damage)
 
     def _try_build_raft_snapshot(self, view: IReadTransaction) -> Snapshot | None:
         try:
@@ -244,7 +244,8 @@ class SnapshotTransfer:
         except (MemberError, ValueError):
             return None  # The caller verifies the whole store, and then meets this error again.
 
-    def _report_damage(self, error: DataDamagedError) -> None:
+    def report_damage(self, error: DataDamagedError) -> None:
+        """Notify `on_damage_found`."""
         # In a later turn, because stopping the member closes the transfer that is reading the snapshot.
         for listener in self.on_damage_found:
             self._clock.callLater(0, listener, Failure(error))

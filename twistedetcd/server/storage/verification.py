@@ -179,8 +179,10 @@ class ChecksumVerifier:
                     self._read_parts(scan, view, began + SLICE_SECONDS_MAX)
         except DataDamagedError as error:
             self._finish(error)
-        except BackendError as error:
-            self._end_scan(min(RETRY_SECONDS, self._seconds_until_due()), str(error))
+        except Exception as error:
+            if not isinstance(error, BackendError):
+                self._log.failure("verifying the store failed unexpectedly")
+            self._end_scan(min(RETRY_SECONDS, self._seconds_until_due()), str(error) or repr(error))
         else:
             if scan is None:  # The next commit stores a checksum.
                 self._end_scan(min(RETRY_SECONDS, self._seconds_until_due()))
