@@ -126,6 +126,24 @@ class AdvertisedVersionTests(AutoCase):
             self.assertIn(version.encode(), self.connect_as_member().received)
 
 
+class LostProposalTests(AutoCase):
+    def test_only_the_end_of_the_stream_that_carries_proposals_is_reported_as_their_loss(self):
+        self.serve(b"")
+        self.transport.add_peer(THEIRS, URLS)
+        streams = [
+            self.connect_and_send(request(f"GET /raft/stream/{stream.value}/{THEIRS:x}"))
+            for stream in StreamType
+        ]
+        self.transport.send([Message(MessageType.PROP, THEIRS, OURS, entries=[Entry(0, 0, b"forwarded")])])
+        self.clock.advance(0.05)
+        other, carrier = sorted(streams, key=lambda stream: b"forwarded" in stream.received)
+        self.assertIn(b"forwarded", carrier.received)
+        for stream, reported in (other, []), (carrier, [THEIRS]):
+            stream.transport.loseConnection()
+            self.clock.advance(0.05)
+            self.assertEqual(reported, self.receiver.lost_proposals)
+
+
 class BadInputTests(AutoCase):
     def assert_rejected(self, status, data):
         before = len(self.warnings())

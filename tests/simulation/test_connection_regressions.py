@@ -15,6 +15,7 @@ from twistedetcd.pb.rpc_pb2 import (
     PutResponse,
     RangeRequest,
 )
+from twistedetcd.server.coordination.transfer import POST_TRANSFER_LINGER_SECONDS
 from twistedetcd.testing.simulation.machine import Machine
 
 MOMENT_SECONDS = 0.01
@@ -109,6 +110,14 @@ class ThreeMemberTests(ConnectedScenario):
         self.leader.is_restart_disabled = True
         self.leader.stop()
         self.assert_applied_once(self.put_burst(*others), others[0])
+
+    def test_stopping_leader_waits_no_longer_for_forwarded_writes_once_they_are_committed(self) -> None:
+        leader, others = self.leader, self.followers
+        leader.is_restart_disabled = True
+        leader.stop()
+        puts = [self.send_request(PutRequest(key=b"k"), machine) for machine in others]
+        self.wait_until(lambda: leader.process is None, 2 * POST_TRANSFER_LINGER_SECONDS)
+        self.assertEqual([PutResponse, PutResponse], [type(response) for [response] in puts])
 
     def assert_applied_once(self, responses: list[object], machine: Machine) -> None:
         """A write that is forwarded just as the term changes has an unknown outcome."""
