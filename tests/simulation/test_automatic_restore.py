@@ -66,6 +66,7 @@ class RestoreTests(RestoreScenario):
             self.wait_for_voters(3)
             store = self.assembly(self.machines[2]).member.store
             self.assertGreater(store.compact_revision, round_number * REVISION_BUMP)
+            self.assertGreater(self.node(self.machines[2]).raft.term, store.compact_revision)
             self.wait_for_backups()
         self.assertEqual((1, 2), (self.counts["form_cluster"], self.counts["restore_backup"]))
         self.assert_logged("restored revision 2 as of")

@@ -108,14 +108,27 @@ class NewWAL(NamedTuple):
     options: LogOptions
 
 
-def write_first_wal(new: NewWAL, membership: JoinInfo, version: str) -> None:
-    """Write the log that goes with `rewrite_for_new_cluster`; ``version`` is the cluster version."""
+def write_first_wal(new: NewWAL, membership: JoinInfo, store: RewrittenStore) -> None:
+    """Write the log that goes with `rewrite_for_new_cluster`."""
     entries, voters = _bootstrap_raft_entries(membership), tuple(one.id for one in membership.members)
     snapshot = Snapshot(
-        len(entries), 1, ConfState(voters), encode_membership(membership.members, (), version)
+        len(entries), 1, ConfState(voters), encode_membership(membership.members, (), store.cluster_version)
     )
     identity = Metadata(membership.local_member.id, membership.cluster_id)
-    write_wal(new, identity, HardState(1, voters[0], len(entries)), snapshot, entries)
+    term = _first_term(len(voters), store.bumped_revision)
+    write_wal(new, identity, HardState(term, voters[0], len(entries)), snapshot, entries)
+
+
+def _first_term(member_count: int, bumped_revision: int) -> int:
+    """
+    Return the term of a restored member's hard state.
+
+    The restored cluster may have the ID of the lost one, and Patroni ignores a member whose term is below one
+    that it has seen under that ID. A bump that passes the lost revisions also passes the lost terms.
+
+    A larger cluster starts at 1, or else a member that is restored by mistake would depose a running leader.
+    """
+    return max(1, bumped_revision) if member_count == 1 else 1
 
 
 def write_wal(

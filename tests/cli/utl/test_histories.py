@@ -22,7 +22,8 @@ from twistedetcd.member_data.wal_selection import raise_deferred_failure
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
-from twistedetcd.raft.types import Entry, Snapshot
+from twistedetcd.raft.changebytes import encode_conf_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
 from twistedetcd.schema import KEY
 
 INITIAL_CLUSTER = ",".join(f"m{number}={PEER_URL_PREFIX}{number}" for number in (1, 2, 3))
@@ -92,6 +93,24 @@ class RestoreTests(HistoryCase):
     def test_each_restore_of_a_single_member_begins_another_history(self):
         self.assertNotEqual(origin_of(self.restore_snapshot("a")), origin_of(self.restore_snapshot("b")))
 
+    @inlineCallbacks
+    def test_term_of_a_single_member_starts_at_its_bumped_revision(self):
+        """Patroni ignores a member whose term is below one that it has seen under that cluster ID."""
+        for bump in 1000, 2**40:
+            directory = self.restore_snapshot(str(bump), f"--bump-revision={bump}", "--mark-compacted")
+            log = read_wal(DataDirectory(directory).wal, 0)
+            self.assertEqual({1}, {one.term for one in (*log.entries, log.snapshots[-1])})
+            for elections in 1, 2:
+                etcd = yield self.start_member(directory)
+                self.assertEqual(etcd.member.store.revision + elections, etcd.member.node.raft.term)
+                yield etcd.stopService()
+
+    def test_term_starts_at_one_without_a_bump_or_in_a_larger_cluster(self):
+        """With a higher term, a member that is restored by mistake would depose the running leader."""
+        one_of_three = self.restore_member(1, "--bump-revision=1000", "--mark-compacted")
+        for directory in self.restore_snapshot("single"), one_of_three:
+            self.assertEqual(1, read_wal(DataDirectory(directory).wal, 0).hard_state.term)
+
 
 class RecoverTests(HistoryCase):
     def restore_cluster(self):
@@ -121,6 +140,23 @@ class RecoverTests(HistoryCase):
         with self.assertRaisesRegex(MemberError, "another member"), open_member_data_dir("lmdb", moved):
             pass
         self.run_successfully("recover", "--yes", directory)
+        with open_member_data_dir("lmdb", moved) as disk:
+            self.assertEqual("m1", disk.cluster.member(disk.identity.node_id).name)
+
+    def test_removal_frees_an_address_only_once_it_is_committed(self):
+        """A new leader may overwrite the removal, and the other member would then still run there."""
+        directory = self.restore_member(1)
+        own, moved = ([f"--data-dir={directory}", *member_flags(number)] for number in (1, 2))
+        with open_member_data_dir("lmdb", own) as disk:
+            [other] = [member for member in disk.cluster.members if member.name == "m2"]
+            kind, data = encode_conf_change(ConfChange(1, ConfChangeType.REMOVE_NODE, other.id))
+            state = disk.recovered.hard_state
+            removal = Entry(state.term, state.commit + 1, data, kind)
+            raise_deferred_failure(disk.wal.save(state, [removal]))
+        with self.assertRaisesRegex(MemberError, "another member"), open_member_data_dir("lmdb", moved):
+            pass
+        with open_member_data_dir("lmdb", own) as disk:
+            raise_deferred_failure(disk.wal.save(state._replace(commit=removal.index), []))
         with open_member_data_dir("lmdb", moved) as disk:
             self.assertEqual("m1", disk.cluster.member(disk.identity.node_id).name)
 

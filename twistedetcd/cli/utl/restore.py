@@ -114,7 +114,7 @@ def restore_into_staging_dir(
         )
     finally:
         backend.close()
-    write_first_wal(member.wal, membership, store.cluster_version)
+    write_first_wal(member.wal, membership, store)
 
 
 def _restored_history(backend: IBackend, membership: JoinInfo) -> History:

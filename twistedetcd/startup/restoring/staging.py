@@ -104,7 +104,7 @@ class StagedRestore:
         mark_unrecorded(self._staged, membership.cluster_id, time_ms, counts)
         with self._directory.replacing_unused_member(self._watch.require_no_store):
             wal = NewWAL(self._staged, self._config.wal, self._backups.wal_options)
-            write_first_wal(wal, membership, store.cluster_version)
+            write_first_wal(wal, membership, store)
         for text in order.plans.warnings:
             self._warn(text)
         self._environment.actions.record(
