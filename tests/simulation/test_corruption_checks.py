@@ -82,3 +82,5 @@ class WithVerificationTests(CheckScenario):
         self.assert_checks_continue()
         self.assertIsNot(machine, self.leader)
         self.assertIs(process, machine.process)
+        with captured_logs() as events:
+            self.wait_until(lambda: any("check found damage" in one["log_format"] for one in events))

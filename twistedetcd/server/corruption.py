@@ -165,6 +165,7 @@ class CorruptionChecker:
         else:
             return local_hash
         # There is no hash to compare, so the leader cannot raise an alarm for this member.
+        self._log.error("the corruption check found damage: {reason}", reason=str(damage))
         self._store.report_damage(damage)
         raise CorruptError(str(damage))
 
