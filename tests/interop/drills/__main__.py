@@ -12,11 +12,11 @@ import grpc
 from tests.interop.drills.cluster import CHECKOUT, find_program
 from tests.interop.drills.disturbances import DISTURBANCES
 from tests.interop.drills.drill import Outcome, describe_failures, run_drill
-from tests.interop.drills.loads import LOADS
+from tests.interop.drills.loads import IMPATIENT_LOADS, LOADS
 
 LEGEND = """\
-Each cell has failed/all calls, the puts that were stored but not acknowledged, and the longest wait.
-A ! marks failures that docs/guarantees.md does not allow."""
+Each cell has failed/all calls, the failed writes that took effect, and the longest wait.
+A ! marks failures that docs/guarantees.md does not allow. Impatient calls give up after 100 to 300 ms."""
 
 
 def format_cell(outcome: Outcome | None, loads: Iterable[str]) -> str:
@@ -37,9 +37,10 @@ def print_row(title: str, cells: Iterable[str]) -> None:
 def print_outcomes(name: str, outcomes: Mapping[str, Outcome | None], all_errors: bool) -> None:
     print()
     print_row(name, (f"{server}  " for server in outcomes))
-    for load in LOADS:
-        print_row(f"  {load}", (format_cell(outcome, [load]) for outcome in outcomes.values()))
-    print_row("  total", (format_cell(outcome, LOADS) for outcome in outcomes.values()))
+    for loads, total in (LOADS, "total"), (IMPATIENT_LOADS, "impatient total"):
+        for load in loads:
+            print_row(f"  {load}", (format_cell(outcome, [load]) for outcome in outcomes.values()))
+        print_row(f"  {total}", (format_cell(outcome, loads) for outcome in outcomes.values()))
     for server, outcome in outcomes.items():
         if outcome is not None:
             for line in describe_failures(outcome.calls if all_errors else outcome.needless_failures):

@@ -11,7 +11,15 @@ from typing import NamedTuple
 from tests.interop.clusters import RANGE
 from tests.interop.drills.cluster import SecureCluster
 from tests.interop.drills.disturbances import Disturbance, Target
-from tests.interop.drills.loads import BURST, LARGE_VALUE, LOADS, PAUSE_SECONDS, Load
+from tests.interop.drills.loads import (
+    BURST,
+    IMPATIENT_LOADS,
+    IMPATIENT_UNLOCK,
+    LARGE_VALUE,
+    LOADS,
+    PAUSE_SECONDS,
+    Load,
+)
 from tests.interop.drills.rule import FOLLOWER, LEADER, Call, Interval, needless_failures
 from tests.interop.proxy import Proxy
 from tests.interop.servers import wait_until
@@ -40,11 +48,11 @@ def run_drill(disturbance: Disturbance, directory: str, program: Sequence[str] =
     Disturb a cluster while bursts wait, and continue until every load works again.
 
     Raises:
-        AssertionError: The cluster or a load did not recover, or an acknowledged put was lost.
+        AssertionError: The cluster or a load did not recover, or an acknowledged write was lost.
     """
     with _running_cluster(directory, disturbance.flags, program) as target, _running_loads(target) as loads:
         bursts = [load for load in loads if load.name == BURST]
-        steady = [load for load in loads if load.name != BURST]
+        steady = [load for load in loads if load.name in LOADS and load.name != BURST]
         _wait_for_success(steady)
         _deliver_bursts(target, bursts)
 
@@ -60,8 +68,9 @@ def run_drill(disturbance: Disturbance, directory: str, program: Sequence[str] =
         _wait_for_calls_in_flight(loads)
         calls = _mark_stored(target.cluster, [call for load in loads for call in load.calls])
     lost = [call.key for call in calls if call.key and call.error is None and not call.is_stored]
-    assert not lost, f"acknowledged puts were lost: {lost}"
-    return Outcome(calls, needless_failures(calls, fault, disturbance.may_fail))
+    assert not lost, f"acknowledged writes were lost: {lost}"
+    patient_calls = [call for call in calls if call.load in LOADS]
+    return Outcome(calls, needless_failures(patient_calls, fault, disturbance.may_fail))
 
 
 def describe_failures(calls: Iterable[Call]) -> list[str]:
@@ -98,10 +107,10 @@ def _running_cluster(directory: str, flags: Sequence[str], program: Sequence[str
 
 @contextmanager
 def _running_loads(target: Target) -> Iterator[list[Load]]:
-    loads, runs = [], []
-    with ThreadPoolExecutor(len(LOADS) * len(target.members)) as threads, ExitStack() as stops:
+    loads, runs, load_classes = [], [], LOADS | IMPATIENT_LOADS
+    with ThreadPoolExecutor(len(load_classes) * len(target.members)) as threads, ExitStack() as stops:
         for role, member in target.members.items():
-            for name, load_class in LOADS.items():
+            for name, load_class in load_classes.items():
                 loads.append(load := load_class(name, role, target.cluster, member))
                 stops.callback(load.stop)
                 runs.append(threads.submit(load.run))
@@ -148,4 +157,7 @@ def _wait_for_calls_in_flight(loads: Sequence[Load]) -> None:
 def _mark_stored(cluster: SecureCluster, calls: Sequence[Call]) -> list[Call]:
     everything = cluster.call_any(RANGE, pb.RangeRequest(key=b"\0", range_end=b"\0", keys_only=True))
     keys = {item.key for item in everything.kvs}
-    return [call._replace(is_stored=call.key in keys) for call in calls]
+    return [
+        call._replace(is_stored=call.key not in keys if call.load == IMPATIENT_UNLOCK else call.key in keys)
+        for call in calls
+    ]

@@ -1,5 +1,5 @@
 """
-The table of loads.  Each is a client of one member, with its own connection.
+The tables of loads.  Each is a client of one member, with its own connection.
 
 No retry hides a failed call.  But like Go's client, each load waits for a connection before it sends a call;
 otherwise the number of failures would only show how long a member takes to start.
@@ -22,11 +22,13 @@ from tests.interop.clusters import PUT, RANGE
 from tests.interop.drills.cluster import PASSWORD, USER, SecureCluster
 from tests.interop.drills.rule import Call, Interval
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.queues import candidate_key
 from twistedetcd.pb.services import METHODS
 from twistedetcd.pb.v3lock_pb2 import LockRequest, UnlockRequest
 
 SMALL, BURST, READS, WATCH = "small writes", "burst", "reads", "watch"
 RENEWALS, LOCK, JSON = "renewals", "lock", "JSON writes"
+IMPATIENT_PUT, IMPATIENT_LOCK, IMPATIENT_UNLOCK = "impatient Put", "impatient Lock", "impatient Unlock"
 
 PAUSE_SECONDS = 0.1
 """Between the calls of one load, so that all loads together leave the machine mostly idle."""
@@ -34,6 +36,8 @@ DEADLINE_SECONDS = 15.0
 """Above two default request timeouts, and several times what the bursts need."""
 LOCK_DEADLINE_SECONDS = 3 * DEADLINE_SECONDS
 """A waiter must outlast a holder whose release was lost."""
+IMPATIENT_DEADLINE_SECONDS = (0.1, 0.3)
+"""Enough for a call on a healthy cluster, and far below an election timeout."""
 LIFETIME_SECONDS = 300
 """Of leases and streams: longer than any drill."""
 LARGE_VALUE = Random(0).randbytes(100_000)
@@ -92,6 +96,9 @@ class Load:
         method = self.channel.unary_unary(path, response_deserializer=METHODS[path].response.FromString)
         return method.future(request.SerializeToString(), timeout=seconds_max, wait_for_ready=True)
 
+    def choose_deadline_seconds(self) -> float:
+        return DEADLINE_SECONDS
+
     def start_call(self, path: str, request, key: bytes | None = None) -> None:
         """Send a call and record it later, so that calls keep arriving while a member is stalled."""
 
@@ -100,7 +107,7 @@ class Load:
             self.unfinished.remove(future)
 
         began = time.monotonic()
-        future = self.send(path, request)
+        future = self.send(path, request, self.choose_deadline_seconds())
         self.unfinished.add(future)
         future.add_done_callback(finished)
 
@@ -271,6 +278,53 @@ class JsonWrites(Load):
         return json.loads(body)
 
 
+class ImpatientLoad(Load):
+    """Gives up its calls after a moment.  It keeps its lease, and never repeats or undoes a call."""
+
+    pause_seconds = 2 * PAUSE_SECONDS
+
+    def prepare(self) -> None:
+        self.lease = self.grant_lease()
+        self._random = Random(f"{self.name} {self.role}")
+
+    def choose_deadline_seconds(self) -> float:
+        return self._random.uniform(*IMPATIENT_DEADLINE_SECONDS)
+
+
+class ImpatientPuts(ImpatientLoad):
+    def step(self) -> None:
+        self.start_put(b"impatient")
+
+
+class ImpatientLocks(ImpatientLoad):
+    """Asks for a new lock each time, so a key that remains holds its lock."""
+
+    def step(self) -> None:
+        request = LockRequest(name=self.new_key(), lease=self.lease)
+        self.start_call("/v3lockpb.Lock/Lock", request, candidate_key(request.name, self.lease))
+
+
+class ImpatientUnlocks(ImpatientLoad):
+    """Releases locks that it has taken in advance, because it could take none during an outage."""
+
+    LOCK_COUNT = 500
+    """Enough for 100 s, which is several times what a drill takes."""
+    LOCKS_PER_TXN = 100
+
+    def prepare(self) -> None:
+        super().prepare()
+        self._held_keys = [candidate_key(self.new_key(), self.lease) for _ in range(self.LOCK_COUNT)]
+        puts = [{"request_put": {"key": key, "lease": self.lease}} for key in self._held_keys]
+        for start in range(0, self.LOCK_COUNT, self.LOCKS_PER_TXN):
+            request = pb.TxnRequest(success=puts[start : start + self.LOCKS_PER_TXN])
+            self.send("/etcdserverpb.KV/Txn", request).result()
+
+    def step(self) -> None:
+        if self._held_keys:
+            key = self._held_keys.pop()
+            self.start_call("/v3lockpb.Lock/Unlock", UnlockRequest(key=key), key)
+
+
 LOADS = {
     SMALL: SmallWrites,
     BURST: Burst,
@@ -280,3 +334,9 @@ LOADS = {
     LOCK: ContendedLock,
     JSON: JsonWrites,
 }
+IMPATIENT_LOADS = {
+    IMPATIENT_PUT: ImpatientPuts,
+    IMPATIENT_LOCK: ImpatientLocks,
+    IMPATIENT_UNLOCK: ImpatientUnlocks,
+}
+"""Their calls may fail at any time, and one that was on its way may take effect, so they are only counted."""

@@ -23,9 +23,9 @@ class Call(NamedTuple):
     interval: Interval
     error: str | None
     key: bytes | None = None
-    """The key of a put.  No other call writes it."""
+    """The key that the call creates, or that an impatient ``Unlock`` deletes.  No other call writes it."""
     is_stored: bool = False
-    """Whether the store had that key after the drill."""
+    """Whether the store had that change after the drill."""
 
 
 class MayFail(NamedTuple):
