@@ -17,6 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.detection import until_detected
 from tests.simulation.test_machine import ClusterScenario
 from tests.tiers import if_long
+from twistedetcd.api.long_running import LongRunningCall
 from twistedetcd.api.rpc import kv
 from twistedetcd.api.rpc.queue import Candidate
 from twistedetcd.api.rpc.watch import WatchAPI, WatchStream
@@ -39,6 +40,7 @@ from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
+from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.manager import Leases
@@ -60,6 +62,8 @@ VOTERS_DIFFER = "Raft configuration"
 """Problem text: Raft's voters differ from the cluster's members."""
 HISTORIES_DIFFER = "elsewhere"
 """Problem text: histories differ between two members, or across a restart."""
+ABANDONED_WRITE = "whose caller had given up"
+"""Problem text: a member proposed a write that it should have dropped."""
 
 
 class Caught(NamedTuple):
@@ -93,6 +97,12 @@ CAUGHT: Mapping[str, Caught] = {
     ),
     "detects_abandoned_lock_call_deleting_the_key_of_its_repetition": Caught(
         (Rule.LEASE_KEPT,), ("slow-wal",), (1, 2, 3, 4), seconds=10.0
+    ),
+    "detects_held_write_that_is_proposed_after_its_caller_gave_up": Caught(
+        (ABANDONED_WRITE,), ("partition",), (1, 2, 3, 4)
+    ),
+    "detects_handler_write_that_outlives_its_call": Caught(
+        (ABANDONED_WRITE,), ("stalled-wal",), (1, 2, 3, 4)
     ),
     "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3), seconds=10.0),
     "detects_watch_header_ahead_of_its_events": Caught(
@@ -352,6 +362,15 @@ class MutationTests(SynchronousTestCase):
             return existing
 
         self.patch(Candidate, "_join_queue", join_and_leave_if_abandoned)
+        self.assert_caught()
+
+    def test_detects_held_write_that_is_proposed_after_its_caller_gave_up(self) -> None:
+        self.patch(Proposals, "drop_cancelled", lambda proposals: None)
+        self.assert_caught()
+
+    def test_detects_handler_write_that_outlives_its_call(self) -> None:
+        """Unlock, Proclaim and Resign make their writes in calls of their own."""
+        self.patch(LongRunningCall, "cancel_if_abandoned", lambda call, work: None)
         self.assert_caught()
 
     def test_detects_timers_that_follow_the_wall_clock(self) -> None:

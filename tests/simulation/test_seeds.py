@@ -26,7 +26,7 @@ TRACKED_EVENTS = (
     *("bursts", "calls", "unknown", "watches", "events", "snapshots", "added", "retired", "denied", "full"),
     *("full_windows", "log_files_read", "holds_exceeded", "record_streams", "bbolt_files"),
     *("catch_ups_by_log", "catch_ups_by_snapshot", "catch_up_writes", "installation_hashes"),
-    *("defragmentations", "throttled_ticks", "avoiding_leaders"),
+    *("defragmentations", "throttled_ticks", "avoiding_leaders", "impatient_waits"),
 )
 
 

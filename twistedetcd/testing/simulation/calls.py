@@ -194,6 +194,7 @@ class ServerSideCall(NonGRPCCall):
 
     Attributes:
         done: Whether the call has finished.
+        is_cancelled: Whether it finished because the member learned that the client had given up.
         queue: Always ``None``, because messages are delivered even to a client that has stopped reading.
         connection: A stub for the client's connection.
     """
@@ -209,7 +210,7 @@ class ServerSideCall(NonGRPCCall):
         self.request = request._replace(terms=parse_call_metadata(request))
         self.process = process
         self.connection = client.connection
-        self.done = False
+        self.done = self.is_cancelled = False
         self.on_cancelled: Callable[[], None] | None = None
         self._client_call = client
         self._channel_to_client = to_client
@@ -218,6 +219,8 @@ class ServerSideCall(NonGRPCCall):
     def begin(self, path: bytes, message: bytes | None) -> None:
         """Dispatch the call to its method handler."""
         assert self.process.assembly is not None, "a serving member must be initialized"
+        for callback in self.process.on_call:
+            callback(self, path.decode(), message)
         method = self.process.assembly.methods[path]
         if method.unary is not None:
             assert message is not None, f"{path!r} is not a streaming method"
@@ -234,6 +237,7 @@ class ServerSideCall(NonGRPCCall):
         if self.done:
             return
         if event == "cancelled":
+            self.is_cancelled = True
             self._mark_call_done()
             if self._stream_receiver is not None:
                 self._stream_receiver.cancelled()

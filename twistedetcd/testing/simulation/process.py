@@ -24,6 +24,7 @@ from twistedetcd.testing.simulation.voters import voter_mismatch
 from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:
+    from twistedetcd.testing.simulation.calls import ServerSideCall
     from twistedetcd.testing.simulation.machine import Machine
 
 WAL_SEGMENT_BYTES = 32 * 1024
@@ -59,6 +60,7 @@ class MemberProcess:
         is_serving: Whether clients can be served.
         has_exited: Whether the process has ended; any remaining work has no visible effect.
         connected_clients: The connected clients, in a dict for deterministic order.
+        on_call: Callbacks for each call, with its path and unary request, before its handler gets it.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -77,6 +79,7 @@ class MemberProcess:
         self.backend_thread: SimulatedThreads | None = None
         self.is_serving = self.has_exited = False
         self.connected_clients: dict[ConnectedClient, None] = {}
+        self.on_call: list[Callable[[ServerSideCall, str, bytes | None], None]] = []
         self._exit_cleanup_callbacks: list[Callable[[], object]] = []
         self._is_stopping = False
         self.peer_transport = machine.world.network.transport(machine.member_id, self.clock)

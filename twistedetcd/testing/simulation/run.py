@@ -14,6 +14,7 @@ from twistedetcd.errors import NoSpaceError, PermissionDeniedError
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from twistedetcd.testing.checks import History, Refused, Unknown, Violation, Witness, check
 from twistedetcd.testing.checks.leases import LeaseTerms
+from twistedetcd.testing.simulation.abandoned_writes import AbandonedWriteMonitor
 from twistedetcd.testing.simulation.administrator import ROOT_USER, UNRESTRICTED_USER, Administrator
 from twistedetcd.testing.simulation.avoidance import AvoidingMembers
 from twistedetcd.testing.simulation.burst import BURST_PROBABILITY, BurstPhase
@@ -29,6 +30,7 @@ from twistedetcd.testing.simulation.ending import (
     read_member_history,
 )
 from twistedetcd.testing.simulation.geography import GEOGRAPHIES, place_machines
+from twistedetcd.testing.simulation.impatient import ImpatientClient
 from twistedetcd.testing.simulation.keepers import LeaseKeeper
 from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
@@ -45,6 +47,8 @@ from twistedetcd.testing.simulation.world import World
 DEFAULT_DURATION_SECONDS = 60.0
 """Default duration of fault injection, in simulated seconds."""
 CLIENT_COUNT, LEASE_KEEPER_COUNT, WATCHER_COUNT = 5, 2, 3
+IMPATIENT_CLIENT_COUNT = 2
+"""These clients run only while faults are injected."""
 CLIENT_CALLS_PER_SECOND = 20.0
 """Combined operation rate of all clients, excluding time spent waiting for responses."""
 CLUSTER_START_TIMEOUT_SECONDS = 30.0
@@ -165,7 +169,13 @@ class Simulation:
             LeaseKeeper(self._new_caller(f"k{number}"), CLIENT_COUNT + number, machines)
             for number in range(1, LEASE_KEEPER_COUNT + 1)
         ]
-        self.renewer = LeaseRenewer(self._new_caller("r"), CLIENT_COUNT + LEASE_KEEPER_COUNT + 1, machines)
+        renewer_number = CLIENT_COUNT + LEASE_KEEPER_COUNT + 1
+        self.renewer = LeaseRenewer(self._new_caller("r"), renewer_number, machines)
+        self._impatient_clients = [
+            ImpatientClient(self._new_caller(f"i{number}"), renewer_number + number, machines)
+            for number in range(1, IMPATIENT_CLIENT_COUNT + 1)
+            if self._has_faults
+        ]
         self.administrator: Administrator | None = None
         if world.random("users").random() < AUTH_ENABLED_PROBABILITY:
             self.administrator = Administrator(self._new_caller("root"), self._new_caller("ward"), machines)
@@ -183,6 +193,7 @@ class Simulation:
         if random.random() < self._bbolt_probability:
             process.peer_transport.streams_records = False
         ReplicationMonitor(process, self._counts)
+        AbandonedWriteMonitor(process, self._counts)
 
     def _create_cluster(self, members: int, flags: Sequence[str]) -> Cluster:
         cluster = Cluster(self.world, founding_configs(members, *flags), flags)
@@ -222,6 +233,7 @@ class Simulation:
         running = [client.run() for client in self.clients]
         running += [keeper.run() for keeper in self.lease_keepers]
         running.append(self.renewer.run())
+        running += [client.run() for client in self._impatient_clients]
         running += [watcher.run() for watcher in self.watchers]
         if self.administrator is not None:
             running[CLIENT_COUNT + LEASE_KEEPER_COUNT : CLIENT_COUNT + LEASE_KEEPER_COUNT] = (
@@ -232,6 +244,8 @@ class Simulation:
         self.nemesis.start()
         world.clock.advance(seconds)
         self.nemesis.stop()
+        for impatient_client in self._impatient_clients:
+            impatient_client.stop()
         if not self._wait_for_cluster_recovery():
             world.problem("", f"the cluster did not recover: {cluster.machines}")
             return self._build_simulation_result([])
