@@ -6,8 +6,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import if_long, quick
 from twistedetcd.auth.store import AuthStore
+from twistedetcd.errors import LeaderChangedError
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.testing.simulation.drills.disturbances import DISTURBANCES
 from twistedetcd.testing.simulation.drills.scenario import run_drills
 
@@ -47,6 +49,10 @@ class MutationTests(SynchronousTestCase):
     def test_detects_lost_writes_that_keep_the_window(self):
         self.patch(Proposals, "uncount_forwarded", lambda proposals, recipient: None)
         self.assert_detected("a reset connection")
+
+    def test_detects_reads_that_fail_because_the_leader_changed(self):
+        self.patch(ReadIndex, "leader_changed", lambda reads: reads.fail_all(LeaderChangedError()))
+        self.assert_detected("a short pause")
 
     def test_detects_a_timeout_that_fails_recent_writes(self):
         fail = RequestIntake._fail_waiting_writes

@@ -130,11 +130,6 @@ PROPOSED_BEHIND_THE_CHANGE = (
     MayFail(WRITES, [FOLLOWER], OLD_AUTH_REVISION, may_be_stored=False),
 )
 FORWARDED_WRITES = MayFail(WRITES, [FOLLOWER])
-LEADER_CHANGE = (
-    MayFail([READS, LOCK], ROLES, "leader changed"),
-    MayFail([RENEWALS], [LEADER], "not a primary lessor"),
-)
-"""The calls that wait for the old leader to confirm that it still leads.  They can fail on etcd too."""
 
 
 def streams_and_new_calls(role: str) -> MayFail:
@@ -149,20 +144,14 @@ DISTURBANCES = {
     "snapshot": Disturbance(download_snapshots, LONG_TIMEOUTS, NO_CALL),
     "certificates": Disturbance(renew_certificates, LONG_TIMEOUTS, NO_CALL),
     "learner": Disturbance(add_and_remove_learner, LONG_TIMEOUTS, NO_CALL),
-    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, LEADER_CHANGE),
+    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, NO_CALL),
     "restart-follower": Disturbance(
         partial(restart, FOLLOWER), LONG_TIMEOUTS, [streams_and_new_calls(FOLLOWER)]
     ),
-    "restart-leader": Disturbance(
-        partial(restart, LEADER), LONG_TIMEOUTS, [streams_and_new_calls(LEADER), *LEADER_CHANGE]
-    ),
+    "restart-leader": Disturbance(partial(restart, LEADER), LONG_TIMEOUTS, [streams_and_new_calls(LEADER)]),
     "peer-reset": Disturbance(reset_peer_connections, LONG_TIMEOUTS, [FORWARDED_WRITES]),
-    "kill-leader": Disturbance(
-        kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES, *LEADER_CHANGE]
-    ),
-    "pause-2s": Disturbance(
-        partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES), *LEADER_CHANGE]
-    ),
+    "kill-leader": Disturbance(kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES]),
+    "pause-2s": Disturbance(partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES)]),
     "pause-8s": Disturbance(
         partial(pause_quorum, 8), DEFAULT_TIMEOUTS, [MayFail([*WRITES, READS, RENEWALS], ROLES)]
     ),

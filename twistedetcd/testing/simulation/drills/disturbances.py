@@ -22,7 +22,7 @@ def _mark_reached(calls: Iterable[DrillCall]) -> None:
 
 
 def _mark_proposed_writes(load: MemberLoad) -> None:
-    _mark_reached(call for call in load.calls_past_the_window() if call.is_write)
+    _mark_reached(load.proposed_writes())
 
 
 def add_user_and_role(drill: Drill) -> None:
@@ -68,7 +68,7 @@ def add_and_remove_learner(drill: Drill) -> None:
 
 
 def reset_connection(drill: Drill) -> None:
-    """Reset the follower's connection while it carries a large write, and reach what is past the window."""
+    """Reset the follower's connection while it carries a large write, and reach its proposed writes."""
     network, sender, to = (
         drill.world.network,
         drill.follower.machine.member_id,
@@ -78,12 +78,12 @@ def reset_connection(drill: Drill) -> None:
     drill.operator.wait_until(lambda: lost.held, "a large forwarded write")
     lost.drop()
     lost.end()
-    _mark_reached(drill.follower.calls_past_the_window())
+    _mark_proposed_writes(drill.follower)
     network.reset(sender, to)
 
 
 def move_leader(drill: Drill) -> None:
-    """Reach the calls that are past the window during the transfer."""
+    """Reach the writes that are proposed during the transfer."""
     others = [machine for machine in drill.cluster.machines if machine is not drill.leader.machine]
     request = pb.MoveLeaderRequest(targetID=drill.random.choice(others).member_id)
     transfer = drill.operator.caller.ask(drill.leader.machine, request)
@@ -97,7 +97,7 @@ def restart_follower(drill: Drill) -> None:
 
 
 def end_leader(drill: Drill, end: Callable[[Machine], None]) -> None:
-    """Reach the leader's own calls, and the others that are past the window during the election."""
+    """Reach the leader's own calls, and the writes that are proposed during the election."""
     _mark_reached(drill.leader.calls_in_flight)
     # A simulated member restarts at once, and with so little log that it would send snapshots if it won.
     drill.leader.machine.is_restart_disabled = True
@@ -119,7 +119,8 @@ def _wait_for_election(drill: Drill, has_fault_ended: Callable[[], bool]) -> Non
     """
     Mark calls until the fault has ended, and the loaded members have applied an entry of the leader's term.
 
-    A put that waits for its turn is reached only once both it and the fault have lasted a request timeout.
+    A proposed write may be lost. Any other call only waits, so it is reached only once both it and the fault
+    have lasted a request timeout. A watch has no timeout.
     """
     clock = drill.world.clock
     began_at = clock.seconds()
@@ -128,18 +129,24 @@ def _wait_for_election(drill: Drill, has_fault_ended: Callable[[], bool]) -> Non
     def mark_until_ended() -> bool:
         cutoff = clock.seconds() - timeout_seconds
         for load in drill.loads:
-            _mark_reached(load.calls_past_the_window())
-            _mark_reached(call for call in load.calls_in_flight if max(call.began_at, began_at) <= cutoff)
+            _mark_proposed_writes(load)
+            _mark_reached(
+                call
+                for call in load.calls_in_flight
+                if max(call.began_at, began_at) <= cutoff and not isinstance(call.request, pb.WatchRequest)
+            )
         terms = {load.member.node.applied_term for load in drill.loads if not load.process.has_exited}
         return has_fault_ended() and drill.cluster.leader() is not None and terms == {drill.cluster.term}
 
     drill.operator.wait_until(mark_until_ended, "a leader")
-    for load in drill.loads:  # a read can begin and fail between two polls
-        _mark_reached(
-            call
-            for call in load.calls
-            if call.began_at >= began_at and not isinstance(call.request, pb.PutRequest)
-        )
+    if clock.seconds() - began_at >= timeout_seconds:
+        # The waiting renewals of one lease time out together, with the oldest of them.
+        for load in drill.loads:
+            _mark_reached(
+                call
+                for call in load.calls
+                if call.began_at >= began_at and isinstance(call.request, pb.LeaseKeepAliveRequest)
+            )
 
 
 DISTURBANCES: Mapping[str, Callable[[Drill], None]] = {

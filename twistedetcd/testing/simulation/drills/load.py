@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.api.calls import NonGRPCClient
 from twistedetcd.api.channel import InProcessChannel
-from twistedetcd.apply.request import PUT
+from twistedetcd.apply.request import PUT, TXN
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.services import METHODS
@@ -48,9 +48,9 @@ class DrillCall:
     is_reached: bool = False
 
     @property
-    def is_write(self) -> bool:
-        """Whether it needs a log entry."""
-        return isinstance(self.request, pb.PutRequest | LockRequest | UnlockRequest)
+    def is_lock_call(self) -> bool:
+        """Whether it takes or releases the lock."""
+        return isinstance(self.request, LockRequest | UnlockRequest)
 
 
 class MemberLoad:
@@ -102,14 +102,16 @@ class MemberLoad:
         for call in list(self.calls_in_flight):
             self._finish(call, error=CONNECTION_LOST)
 
-    def calls_past_the_window(self) -> list[DrillCall]:
-        """Return the calls in flight, without the puts that are not proposed now."""
+    def proposed_writes(self) -> list[DrillCall]:
+        """Return the calls whose write is past the window, and not applied yet."""
         requests = [proposal.request for proposal in self.member.intake.proposals]
         proposed_keys = {request.message.key for request in requests if request.kind == PUT}
+        has_txn = any(request.kind == TXN for request in requests)  # only the locker's calls make one
         return [
             call
             for call in self.calls_in_flight
-            if not isinstance(call.request, pb.PutRequest) or call.request.key in proposed_keys
+            if (isinstance(call.request, pb.PutRequest) and call.request.key in proposed_keys)
+            or (call.is_lock_call and has_txn)
         ]
 
     @property
