@@ -83,14 +83,14 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_startup_trusting_data_after_a_failed_sync": Caught(
         (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (3, 26, 69), 1
     ),
-    "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (13, 10, 11, 15)),
+    "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (1, 3, 13, 18)),
     "detects_entry_applied_twice_after_restart": Caught((HISTORIES_DIFFER,), ("crash", "kill"), (2, 3, 4)),
     "detects_consistent_index_ahead_of_its_data": Caught(
         (HISTORIES_DIFFER, DATA_LOST), ("crash", "kill"), (1, 2, 3)
     ),
     "detects_snapshot_installed_without_its_last_key": Caught((HISTORIES_DIFFER,), ("away",), (4, 6, 7)),
     "detects_deposed_leader_still_managing_leases": Caught(
-        (Rule.LEASE_KEPT,), ("depose", "partition"), (1, 8, 9, 5, 7, 6, 2, 4)
+        (Rule.LEASE_KEPT,), ("depose", "partition"), (2, 4, 8, 11, 14)
     ),
     "detects_renewal_that_ignores_unapplied_revocations": Caught(
         (Rule.LEASE_REVOKED,), ("slow-wal",), (2, 1, 3, 4)
