@@ -155,11 +155,11 @@ class StorageTests(AbandonedWriteScenario):
         self.run_for(2)
         self.assertNotIn(PUT.key, self.keys())
 
-    def abandon_during_fsync(self, seconds):
+    def abandon_during_fsync(self, seconds, request=PUT):
         member = self.followers[0]
         member.process.wal_thread.stall()
         self.response_to(pb.PutRequest(key=b"first"))
-        self.abandon(member, PUT)
+        self.abandon(member, request)
         self.run_for(seconds - 0.3)
         member.process.wal_thread.resume()
         self.run_for(2)
@@ -171,6 +171,15 @@ class StorageTests(AbandonedWriteScenario):
     def test_write_that_waits_for_an_fsync_of_over_an_election_timeout_is_dropped(self):
         self.abandon_during_fsync(1.5)
         self.assertNotIn(PUT.key, self.keys())
+
+    def is_membership_change_applied_after_fsync(self, seconds):
+        url = f"http://elsewhere:{seconds * 1000:.0f}"
+        self.abandon_during_fsync(seconds, pb.MemberUpdateRequest(ID=self.leader.member_id, peerURLs=[url]))
+        return any(url in member.peerURLs for member in self.member_list().members)
+
+    def test_membership_change_is_dropped_after_a_stalled_fsync_but_not_after_an_ordinary_one(self):
+        self.assertFalse(self.is_membership_change_applied_after_fsync(1.5))
+        self.assertTrue(self.is_membership_change_applied_after_fsync(0.5))
 
     def test_earlier_outage_does_not_make_an_fsync_a_reason_to_drop(self):
         self.abandon(self.leaderless_member(), pb.PutRequest(key=b"during the outage"))
