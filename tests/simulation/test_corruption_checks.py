@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+from twisted.internet.defer import Deferred, fail
+
 from tests.logs import captured_logs
 from tests.simulation.members import MembershipScenario
 from tests.simulation.test_warnings import WarningScenario
@@ -84,3 +86,10 @@ class WithVerificationTests(CheckScenario):
         self.assertIs(process, machine.process)
         with captured_logs() as events:
             self.wait_until(lambda: any("check found damage" in one["log_format"] for one in events))
+
+    def test_initial_check_fails_with_the_damage_itself(self):
+        """Only that error stops the member in the usual way, with one sentence and the next step."""
+        member, damage = self.assembly(self.leader).member, StoreDamagedError("the store is damaged")
+        self.patch(member.store_hasher, "hash", lambda revision: fail(damage))
+        checking = Deferred.fromCoroutine(member.corruption_checker.run_initial_check())
+        self.assertIs(damage, self.failureResultOf(checking).value)

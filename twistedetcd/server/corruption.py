@@ -111,7 +111,8 @@ class CorruptionChecker:
         Returns:
             Whether all members could be compared.
         """
-        local_hash, others = await self._collect_peer_hashes(revision)
+        local_hash = await self._hash_store(revision)
+        others = await self._collect_peer_hashes(local_hash)
         hashes = {
             self._local_id: local_hash.hash,
             **{member: peer_hash.hash for member, peer_hash in others.items()},
@@ -138,10 +139,12 @@ class CorruptionChecker:
         """
         log_event(self._log.info, "starting initial corruption check", local_member_id=f"{self._local_id:x}")
         try:
-            local_hash, others = await self._collect_peer_hashes(0)
+            # Damage that is found before the member serves must stop it, so it is not only reported.
+            local_hash: KeyValueHash = await self._store.hasher.hash(0)
         except LongReadEndedError as error:  # A nearly full disk is no evidence of corruption.
             log_event(self._log.warn, "skipped the initial corruption check", error=error.message)
             return
+        others = await self._collect_peer_hashes(local_hash)
         matching = [member for member, peer_hash in others.items() if peer_hash.hash == local_hash.hash]
         if len(matching) < len(others) and 2 * (1 + len(matching)) <= 1 + len(list(self._get_peer_ids())):
             raise MemberError(
@@ -169,9 +172,8 @@ class CorruptionChecker:
         self._store.report_damage(damage)
         raise CorruptError(str(damage))
 
-    async def _collect_peer_hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
-        """Return this member's hash and the peers' hashes that have the same compact revision."""
-        local_hash = await self._hash_store(revision)
+    async def _collect_peer_hashes(self, local_hash: KeyValueHash) -> Mapping[int, KeyValueHash]:
+        """Return the peers' hashes that have the same revision and compact revision as this member's."""
         connected = self._peers.connected()
         members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
@@ -184,7 +186,7 @@ class CorruptionChecker:
         )
         found = zip(members, (response for _, response in responses), strict=True)
         # etcd responds with its hash, and twistedetcd with that of the earlier releases.
-        return local_hash, {
+        return {
             member: local_hash if peer_hash.hash == local_hash.hash_of_older_releases else peer_hash
             for member, peer_hash in found
             if peer_hash is not None and peer_hash.compact_revision == local_hash.compact_revision
