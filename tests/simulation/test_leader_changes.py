@@ -171,6 +171,16 @@ class LeaseTests(LeaderChangeScenario):
         for call in calls:
             self.assertIn("timed out", str(self.successResultOf(call)))
 
+    def test_renewal_does_not_time_out_with_an_earlier_one_of_its_lease(self):
+        follower = self.followers[0]
+        self.isolate(follower)
+        early = self.ask(follower, RENEWAL)
+        self.run_for(REQUEST_TIMEOUT_SECONDS - 1)
+        late = self.ask(follower, RENEWAL)
+        self.run_for(1.5)
+        self.assertIn("no leader", str(self.successResultOf(early)))
+        self.assertEqual(TTL, self.outcome_after_healing(late).TTL)
+
     def test_members_that_take_each_other_for_the_leader_pause_and_give_up(self):
         first, second = self.followers
         for machine, other in (first, second), (second, first):

@@ -81,13 +81,23 @@ def decode_int64s(body: bytes) -> Sequence[int]:
 
 @dataclass(slots=True)
 class _PendingRenewals:
-    """The renewals of one lease. A request that is sent after they all arrived serves them all."""
+    """
+    The renewals of one lease. A request that is sent after they all arrived serves them all.
 
-    deadline: float
-    renewals: dict[RenewalWaiter, None] = field(default_factory=dict)
+    Attributes:
+        last_deadline: Until when the lease keeps its place, even if all its renewals are abandoned.
+        renewals: The deadline of each renewal.
+    """
 
-    def fail(self, error: EtcdError) -> None:
-        for renewal in list(self.renewals):
+    last_deadline: float
+    renewals: dict[RenewalWaiter, float]
+
+    def fail(self, error: EtcdError, until: float = inf) -> None:
+        """Fail the renewals with a deadline up to ``until``."""
+        overdue = [renewal for renewal, deadline in self.renewals.items() if deadline <= until]
+        for renewal in overdue:
+            del self.renewals[renewal]
+        for renewal in overdue:
             renewal.fail(error.code, error.message)
 
 
@@ -141,7 +151,8 @@ class RenewalForwarder:
 
     def forward(self, lease_id: int, renewal: RenewalWaiter, began_at: float) -> None:
         """Queue a renewal for the leader. Its timeout counts from ``began_at``."""
-        waiters = _PendingRenewals(began_at + self._renewal_timeout_seconds, {renewal: None})
+        deadline = began_at + self._renewal_timeout_seconds
+        waiters = _PendingRenewals(deadline, {renewal: deadline})
         self._enqueue_renewals(self._batch_renewal_queue, lease_id, waiters)
         self._send_queued_renewals()
 
@@ -173,15 +184,14 @@ class RenewalForwarder:
         self._fail_overdue_renewals(inf, error)
 
     def _fail_overdue_renewals(self, until: float, error: EtcdError) -> None:
-        overdue = [
-            rpc_queue.renewals_by_lease.pop(lease_id)
-            for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue)
-            for lease_id in [
-                key for key, waiters in rpc_queue.renewals_by_lease.items() if waiters.deadline <= until
-            ]
-        ]
-        for waiters in overdue:
-            waiters.fail(error)
+        queued: list[_PendingRenewals] = []
+        for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue):
+            for lease_id, waiters in list(rpc_queue.renewals_by_lease.items()):
+                queued.append(waiters)
+                if waiters.last_deadline <= until:
+                    del rpc_queue.renewals_by_lease[lease_id]
+        for waiters in queued:
+            waiters.fail(error, until)
 
     def _enqueue_renewals(
         self, rpc_queue: _RenewalRPCQueue, lease_id: int, waiters: _PendingRenewals
@@ -193,8 +203,7 @@ class RenewalForwarder:
             rpc_queue = self._single_renewal_queue
         queued = rpc_queue.renewals_by_lease.setdefault(lease_id, waiters)
         if queued is not waiters:
-            # A lease that has no waiter left only keeps its place.
-            queued.deadline = min(queued.deadline, waiters.deadline) if queued.renewals else waiters.deadline
+            queued.last_deadline = max(queued.last_deadline, waiters.last_deadline)
             queued.renewals.update(waiters.renewals)
 
     def _send_queued_renewals(self) -> None:
@@ -255,14 +264,12 @@ class RenewalForwarder:
         if is_overloaded:
             self._last_leader_response_at = now
         for lease_id, waiters in sent.items():
-            if (
-                is_unsupported
-                or is_overloaded
-                or (error.message in _TRANSIENT_ERRORS and now < waiters.deadline)
-            ):
-                self._enqueue_renewals(rpc_queue, lease_id, waiters)
-            else:
-                waiters.fail(error)
+            if not (is_unsupported or is_overloaded):
+                until = now if error.message in _TRANSIENT_ERRORS else inf
+                waiters.fail(error, until)
+                if waiters.last_deadline <= until:
+                    continue
+            self._enqueue_renewals(rpc_queue, lease_id, waiters)
         self._send_queued_renewals()
 
 

@@ -139,14 +139,6 @@ def _wait_for_election(drill: Drill, has_fault_ended: Callable[[], bool]) -> Non
         return has_fault_ended() and drill.cluster.leader() is not None and terms == {drill.cluster.term}
 
     drill.operator.wait_until(mark_until_ended, "a leader")
-    if clock.seconds() - began_at >= timeout_seconds:
-        # The waiting renewals of one lease time out together, with the oldest of them.
-        for load in drill.loads:
-            _mark_reached(
-                call
-                for call in load.calls
-                if call.began_at >= began_at and isinstance(call.request, pb.LeaseKeepAliveRequest)
-            )
 
 
 DISTURBANCES: Mapping[str, Callable[[Drill], None]] = {
