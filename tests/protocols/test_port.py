@@ -74,7 +74,7 @@ class PortTests(Case):
 
     def test_connections_above_the_limit_are_refused_with_one_warning(self) -> None:
         self.factory.connections_max = 3
-        opened = [self.connect(first)[0] for first in (b"", START, b"GET /")]
+        opened = [self.connect(first)[0] for first in (START[:5], START, b"GET /")]
         with captured_logs() as events:
             self.assertEqual([None, None], [self.factory.buildProtocol(None) for _ in range(2)])
         self.assertEqual(1, len(list(events)))

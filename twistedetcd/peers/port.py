@@ -21,12 +21,19 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
+from twistedetcd.protocols.http1.connections import IdleConnections
+from twistedetcd.protocols.http1.site import report_to_port
+from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.util.log_events import format_host_port, log_event
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 PEER_PORT_CONNECTIONS_MAX = 256
-"""Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
+"""
+Maximum open connections on the peer port.
+
+A further one evicts the HTTP connection that has been idle longest, or else the oldest not from a member.
+"""
 _TLS_HANDSHAKE_BYTE = 0x16  # first byte of a TLS handshake
 _RAFT_REQUEST_PATTERN = re.compile(rb"[A-Z]+ /raft[/ ]")
 _RAFT_REQUEST_PREFIX_BYTES = len(b"OPTIONS /raft/")
@@ -87,6 +94,8 @@ class PeerPortProtocol(TwistedProtocol):
             return
         elif data[0] != _TLS_HANDSHAKE_BYTE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
+            report_to_port(inner, factory.idle_connections)
+            enable_tcp_keepalive(self.transport)  # the peer protocols have timeouts of their own
         else:
             self.log_rejection(
                 "TLS handshake on a plaintext port" if data[0] == _TLS_HANDSHAKE_BYTE else "unknown protocol"
@@ -127,6 +136,7 @@ class PeerPortFactory(Factory):
 
     Attributes:
         connections: The open connections, oldest first.
+        idle_connections: The connections to the HTTP site that are between requests.
         rafthttp: Handles connections whose first request is for a path under ``/raft``, if set.
     """
 
@@ -144,10 +154,13 @@ class PeerPortFactory(Factory):
         self.http = http
         self.rafthttp: PeerPortOwner | None = None
         self.connections: dict[PeerPortProtocol, None] = {}
+        self.idle_connections = IdleConnections()
         self._log_limiter = log_limiter
         self._close_waiters: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
+        if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
+            self.idle_connections.evict_oldest()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
             self.log_rejection(addr, f"too many open connections (limit {PEER_PORT_CONNECTIONS_MAX})")
             oldest = next((one for one in self.connections if not one.is_from_member), None)

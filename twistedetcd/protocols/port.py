@@ -28,6 +28,8 @@ from twistedetcd.protocols.connection import GRPCProtocol
 from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
+from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
+from twistedetcd.protocols.http1.site import report_to_port
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
@@ -74,16 +76,24 @@ class ClientPortProtocol(Protocol):
         self._port_factory.sniffing_connections[self] = None
         if ISSLTransport.providedBy(self.transport):
             self._start_detection_timer()
+        else:
+            self._port_factory.idle_connections.add(self)
 
     def handshakeCompleted(self) -> None:
         """Cancel the timeout after the TLS handshake: pools and proxies connect long before any request."""
         self._protocol_detection_timer.stop()
+        self._port_factory.idle_connections.add(self)
+
+    def loseConnection(self) -> None:
+        """Close a connection that has sent nothing yet."""
+        self.transport.loseConnection()
 
     def _start_detection_timer(self) -> None:
         if not self._protocol_detection_timer.is_pending:
             self._protocol_detection_timer.start(PROTOCOL_DETECTION_SECONDS, self.transport.abortConnection)
 
     def dataReceived(self, data: bytes) -> None:
+        self._port_factory.idle_connections.discard(self)
         self._sniffed_bytes += data
         if self._sniffed_bytes.startswith(PREFACE):
             self._delegate_to_protocol(GRPCProtocol(self._port_factory))
@@ -105,6 +115,7 @@ class ClientPortProtocol(Protocol):
                 return
             inner = self._port_factory.http.buildProtocol(self.transport.getPeer())
             assert inner is not None, "the HTTP factory builds a protocol for every address"
+            report_to_port(inner, self._port_factory.idle_connections, self._port_factory.blocked_connections)
             self._delegate_to_protocol(inner)
 
     def _delegate_to_protocol(self, inner: IProtocol) -> None:
@@ -127,8 +138,10 @@ class ClientPortProtocol(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._release_connection_slot()
         self._stop_protocol_detection()
+        self._port_factory.idle_connections.discard(self)
         if self._inner_protocol is not None:
             self._inner_protocol.connectionLost(reason)
+        self._port_factory.stop_timeout_checks_if_unused()
 
     def readConnectionLost(self) -> None:
         """Pass a client's half-close to HTTP/1.1, which may still respond; close any other connection."""
@@ -139,7 +152,7 @@ class ClientPortProtocol(Protocol):
             inner.readConnectionLost()
 
     def writeConnectionLost(self) -> None:
-        """Do nothing; the server never half-closes."""
+        """Do nothing; whatever closed the sending side waits for the client's side."""
 
 
 def _discard_input(data: bytes) -> None:
@@ -159,13 +172,16 @@ class ClientPortFactory(Factory):
         message_bytes_max: The size limit of a gRPC request message.
         max_concurrent_streams: The per-connection stream limit to advertise, if any.
         terms: Parses call metadata; see `twistedetcd.protocols.grpc.server.Connection`.
-        connections_max: The connection limit; further connections are closed immediately.
+        connections_max: The connection limit.  A further connection evicts the one that has been idle
+            longest, other than HTTP/2, and is closed immediately if there is none.
         keepalive: The keepalive and lifetime policy for gRPC connections.
         counters: Counts the gRPC calls.
 
     Attributes:
         open_connections: The number of open connections of either protocol.
         connections_made: The total number of gRPC connections accepted.
+        idle_connections: The HTTP/1.1 connections between requests, and those that have sent nothing yet.
+        blocked_connections: The HTTP/1.1 connections with unread responses.
     """
 
     _log = Logger()
@@ -198,9 +214,10 @@ class ClientPortFactory(Factory):
         self.open_connections = 0
         self.connections_made = 0
         self._is_listening = False
-        self._is_at_connection_limit = False
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
+        self.idle_connections = IdleConnections()
+        self.blocked_connections = BlockedConnections(self._resume_paused_timeout_checks, self.counters)
         self._timeout_check_timer = Timer(clock)
         self._are_timeout_checks_paused = False
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
@@ -208,11 +225,19 @@ class ClientPortFactory(Factory):
         self.buffers = grpc.PortBuffers()
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
-        full = self.connections_max is not None and self.open_connections >= self.connections_max
-        if full and not self._is_at_connection_limit:
-            self._log.warn("{max} connections are open; refusing new ones", max=self.connections_max)
-        self._is_at_connection_limit = full
-        return None if full else ClientPortProtocol(self)
+        if self._is_full() and self.idle_connections.evict_oldest():
+            self._warn_of_connection_limit("{max} connections are open; closing idle ones")
+        if self._is_full():
+            self._warn_of_connection_limit("{max} connections are open; refusing new ones")
+            return None
+        return ClientPortProtocol(self)
+
+    def _warn_of_connection_limit(self, message: str) -> None:
+        if self._log_limiter.should_log("", message):
+            self._log.warn(message, max=self.connections_max)
+
+    def _is_full(self) -> bool:
+        return self.connections_max is not None and self.open_connections >= self.connections_max
 
     def doStart(self) -> None:
         super().doStart()
@@ -226,7 +251,7 @@ class ClientPortFactory(Factory):
         super().doStop()
         if self.numPorts == 0:
             self._is_listening = False
-            self._stop_timeout_checks_if_unused()
+            self.stop_timeout_checks_if_unused()
         if self.http is not None:
             self.http.doStop()
 
@@ -248,7 +273,7 @@ class ClientPortFactory(Factory):
         """Remove a closed connection."""
         self.connections.pop(connection, None)
         self._timeout_scheduler.remove_connection(connection)
-        self._stop_timeout_checks_if_unused()
+        self.stop_timeout_checks_if_unused()
 
     def complain_of(self, address: IAddress | None, reason: str) -> None:
         """Log a client's HTTP/2 protocol violation, with rate limiting."""
@@ -256,13 +281,16 @@ class ClientPortFactory(Factory):
             message = "closed connection on client endpoint"
             log_event(self._log.warn, message, remote_addr=format_address(address), error=reason)
 
-    def _stop_timeout_checks_if_unused(self) -> None:
+    def stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
-        if not self._is_listening and not self.connections:
+        if not self._is_listening and not self.connections and not self.blocked_connections:
             self._timeout_check_timer.stop()
 
     def _resume_timeout_checks(self, connection: GRPCProtocol) -> None:
         self._timeout_scheduler.resume_timeout_checks(connection)
+        self._resume_paused_timeout_checks()
+
+    def _resume_paused_timeout_checks(self) -> None:
         if self._are_timeout_checks_paused:
             self._repeat_timeout_checks()
 
@@ -278,8 +306,9 @@ class ClientPortFactory(Factory):
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
+        backlogs = self.blocked_connections.measure(now)
         try:
-            self.buffers.responses.check([connection.grpc.response_buffers for connection in awake])
+            self.buffers.responses.check([connection.grpc.response_buffers for connection in awake], backlogs)
         except Exception:  # the stream has ended nevertheless
             self._log.failure("handler failed when its stalled stream was ended")
         for connection in awake:
@@ -287,7 +316,7 @@ class ClientPortFactory(Factory):
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)
-        if not awake:
+        if not awake and not backlogs:
             self._are_timeout_checks_paused = True
             seconds = self._timeout_scheduler.seconds_until_next_deadline()
             self._timeout_check_timer.start(seconds, self._end_timeout_check_pause)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from typing import Any
 
+from twisted.internet.error import ConnectionDone
 from twisted.internet.tcp import Connection
+from twisted.python.failure import Failure
 
-from twistedetcd.util.twisted_private import is_write_buffer_empty
+from twistedetcd.util.twisted_private import get_write_buffer_progress, is_write_buffer_empty
 
 
 def can_write_now(transport: Any) -> bool:
@@ -24,6 +27,31 @@ def close_underlying_socket(transport: Any) -> None:
     tcp_transport = _underlying_tcp_transport(transport)
     if tcp_transport is not None and transport.disconnecting and can_write_now(tcp_transport):
         tcp_transport.loseConnection()
+
+
+def close_socket_now(transport: Any) -> None:
+    """Flush the TCP socket underlying a disconnecting transport, and free it at once if nothing is left."""
+    tcp_transport = _underlying_tcp_transport(transport)
+    if tcp_transport is not None and tcp_transport.connected:
+        tcp_transport.doWrite()
+        if is_write_buffer_empty(tcp_transport):
+            tcp_transport.connectionLost(Failure(ConnectionDone()))
+
+
+def has_pending_io(transport: Any) -> bool:
+    """Return whether the TCP connection underlying a transport has unsent output or unread input."""
+    tcp_transport = _underlying_tcp_transport(transport)
+    if tcp_transport is None:
+        return False
+    try:
+        return not can_write_now(tcp_transport) or bool(tcp_transport.getHandle().recv(1, socket.MSG_PEEK))
+    except OSError:  # there is no input, or the client has reset the connection
+        return False
+
+
+def measure_send_buffer(transport: Any) -> tuple[int, int]:
+    """Return the bytes that the TCP connection underlying a transport buffers, and how many are sent."""
+    return get_write_buffer_progress(_underlying_tcp_transport(transport))
 
 
 def set_socket_read_bytes(transport: Any, size: int) -> None:

@@ -25,6 +25,18 @@ def is_write_buffer_empty(transport: Any) -> bool:
         return False
 
 
+def get_write_buffer_progress(transport: Any) -> tuple[int, int]:
+    """
+    Return the size of a Twisted transport's write buffer, and how much of it is sent; zeros if unknown.
+
+    The transport keeps the part that it has sent until little else is left.
+    """
+    try:
+        return len(transport.dataBuffer) + transport._tempDataLen, transport.offset
+    except AttributeError:
+        return 0, 0
+
+
 def get_idle_socket(transport: Any) -> Any:
     """Return a TCP transport's socket if a write and a flush would do nothing but send to it, or ``None``."""
     try:

@@ -165,6 +165,12 @@ class HTTPTests(HTTPCase):
             self.assertEqual(b"19", response.headers[b"Content-Length"])
             self.assertEqual([], list(events))
 
+    def test_head_response_has_no_body_for_a_client_that_accepts_gzip(self) -> None:
+        protocol, transport = self.connect()
+        protocol.dataReceived(b"HEAD /metrics HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+        head, _, body = transport.value().partition(b"\r\n\r\n")
+        self.assertEqual((b"HTTP/1.1 200 ", b""), (head[:13], body))
+
     def test_options_request_succeeds_on_every_path(self) -> None:
         for path in ("/health", "/version", "/nope", "/"):
             response = self.fetch(path, "OPTIONS")

@@ -13,8 +13,9 @@ from twisted.python.failure import Failure
 
 from tests.protocols.tls.handshake import TLSHarness
 from tests.protocols.tls.test_contexts import TLSCase
+from twistedetcd.protocols.linger import LINGER_SECONDS
 from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS, ClientPortFactory
-from twistedetcd.protocols.tls.handshakes import LINGER_SECONDS, SecureFactory
+from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util import log_limit
 from twistedetcd.util.log_limit import SUPPRESS_REPEATS_SECONDS

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
+from typing import Any
 
 from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred
@@ -90,6 +91,13 @@ class _DowngradeEnabledPage(Page):
         return text(request, b"true" if self._member.cluster.downgrade else b"false")
 
 
+class _GzipUnlessHead(GzipEncoderFactory):
+    """Skips ``HEAD``, for which Twisted would send the end of the gzip stream as a body."""
+
+    def encoderForRequest(self, request: Request) -> Any:
+        return None if request.method == b"HEAD" else super().encoderForRequest(request)
+
+
 class _RootResource(Resource):
     def __init__(self, member: EtcdServer, pages: Iterable[Page], origin_policy: OriginPolicy | None) -> None:
         super().__init__()
@@ -98,7 +106,7 @@ class _RootResource(Resource):
         for page in pages:
             assert page.path is not None, "an endpoint needs a path"
             page.origin_policy = origin_policy
-            resource = EncodingResourceWrapper(page, [GzipEncoderFactory()]) if page.supports_gzip else page
+            resource = EncodingResourceWrapper(page, [_GzipUnlessHead()]) if page.supports_gzip else page
             self.putChild(page.path.split(b"/")[1], resource)
 
     def getChild(self, path: bytes, request: Request) -> Resource:
@@ -151,6 +159,7 @@ def site(
             (_GATEWAY_PATH_PREFIX, *prefixes),
             max(gateway.body_bytes_max, body_bytes_max),
             gateway.is_client_streaming_path,
+            "--max-request-bytes",
         ),
     )
 

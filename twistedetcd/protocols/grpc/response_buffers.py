@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.grpc.counting import CallCounters
@@ -55,7 +55,37 @@ PROTECTED_BACKLOG_BYTES_MAX = 32 * 1024
 STALLED_ERROR_MESSAGE = "grpc: the client stopped reading this stream, and the server needed its memory"
 
 
-def choose_streams_to_end(streams: Iterable[tuple[Call, SendQueue]], excess_bytes: int) -> list[Call]:
+class ConnectionBacklog:
+    """
+    The unread output of an HTTP/1.1 connection.  It competes for a port's memory like a stream and its queue.
+
+    Attributes:
+        end: Closes the connection and frees the memory.
+        bytes: The memory that the output holds.
+        stalled_checks: The number of consecutive stall checks before which nothing was sent.
+    """
+
+    done = False  # It may be a keep-alive stream; see `PROTECTED_BACKLOG_BYTES_MAX`.
+
+    def __init__(self, end: Callable[[], None]) -> None:
+        self.end = end
+        self.bytes = self.stalled_checks = self._sent_bytes = 0
+
+    def update(self, held_bytes: int, sent_bytes: int, is_stall_check: bool) -> None:
+        """Record the size of the send buffer, and how much of it is sent."""
+        if sent_bytes != self._sent_bytes:
+            self.stalled_checks = 0
+        elif is_stall_check:
+            self.stalled_checks += 1
+        self.bytes, self._sent_bytes = held_bytes, sent_bytes
+
+
+_Stream = TypeVar("_Stream", bound=Call | ConnectionBacklog)
+
+
+def choose_streams_to_end(
+    streams: Iterable[tuple[_Stream, SendQueue | ConnectionBacklog]], excess_bytes: int
+) -> list[_Stream]:
     """Return which stalled streams to end to free ``excess_bytes``: large ones first, the longest stalled."""
     chosen = []
     for call, queue in sorted(
@@ -69,8 +99,12 @@ def choose_streams_to_end(streams: Iterable[tuple[Call, SendQueue]], excess_byte
 
 def _end_stalled_streams(streams: Iterable[tuple[Call, SendQueue]], excess_bytes: int) -> None:
     for call in choose_streams_to_end(streams, excess_bytes):
-        call.connection.counters.record_refusal("stalled_streams")
-        call.connection.end_stalled_call(call)
+        _end_stalled_call(call)
+
+
+def _end_stalled_call(call: Call) -> None:
+    call.connection.counters.record_refusal("stalled_streams")
+    call.connection.end_stalled_call(call)
 
 
 class PortResponseBuffers:
@@ -84,16 +118,23 @@ class PortResponseBuffers:
 
     def __init__(self) -> None:
         # Only `check` frees anything, so there is no limit for an owner that never calls it.
-        self.budget: Budget[ResponseBuffers] = Budget(sys.maxsize)
+        self.budget: Budget[ResponseBuffers | ConnectionBacklog] = Budget(sys.maxsize)
         self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
-    def check(self, connections: Sequence[ResponseBuffers]) -> None:
-        """Add up the unread responses, and end stalled streams if there are too many."""
+    def check(
+        self, connections: Sequence[ResponseBuffers], http1_backlogs: Sequence[ConnectionBacklog] = ()
+    ) -> None:
+        """Add up the unread responses, and end stalled streams and connections if there are too many."""
         budget = self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
         for connection in connections:
             budget.hold(connection, connection.unread_response_bytes())
+        for backlog in http1_backlogs:
+            budget.hold(backlog, backlog.bytes)
         if budget.is_full:
-            budget.limit_bytes += max(connection.largest_backlog_bytes() for connection in connections)
+            budget.limit_bytes += max(
+                [connection.largest_backlog_bytes() for connection in connections]
+                + [backlog.bytes for backlog in http1_backlogs]
+            )
         excess_bytes = budget.used_bytes - budget.limit_bytes
         for connection in connections:
             self.admit(connection, connection.resumed_read_bytes)
@@ -101,8 +142,14 @@ class PortResponseBuffers:
             self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
         else:
             self.connection_bytes_max = OVERLOAD_CONNECTION_UNREAD_MAX
+            stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
             stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-            _end_stalled_streams(stalled, excess_bytes)
+            stalled += [(one, one) for one in http1_backlogs if one.stalled_checks >= STALLED_CHECKS_MIN]
+            for stream in choose_streams_to_end(stalled, excess_bytes):
+                if isinstance(stream, ConnectionBacklog):
+                    stream.end()
+                else:
+                    _end_stalled_call(stream)
 
     def has_space(self, length: int) -> bool:
         """Return whether a response fits. Ordinary ones always do, or slow readers would stop all clients."""

@@ -7,13 +7,16 @@ its headers and delivers the body incrementally.  A WebSocket is a stream that e
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
+from http import HTTPStatus
 from io import BytesIO
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes
 
-from twisted.internet.interfaces import IHalfCloseableProtocol, IReactorTime
+from twisted.internet.interfaces import IHalfCloseableProtocol, IProtocol, IReactorTime
 from twisted.internet.protocol import connectionDone
+from twisted.internet.tcp import Connection
 from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
@@ -22,6 +25,8 @@ from twisted.web.server import Request as SiteRequest
 from twisted.web.server import Site
 from zope.interface import implementer
 
+from twistedetcd.errors import Code
+from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADERS_TERMINATOR,
@@ -31,6 +36,7 @@ from twistedetcd.protocols.http1.header_cache import (
     RequestHandler,
 )
 from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
+from twistedetcd.protocols.linger import LingeringClose
 from twistedetcd.protocols.writing import can_write_now, write_now
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.twisted_private import drop_body_decoder
@@ -43,6 +49,12 @@ PIPELINED_BYTES_MAX = 64 * 1024
 """Pipelined input that may wait behind a request in flight before the connection stops reading."""
 BODY_SLICE_BYTES = 4096
 """Bytes of a streaming request processed per reactor iteration: about 25 ms of work at worst."""
+REQUEST_STALL_SECONDS = 60.0
+"""How long a client may pause within a request that is not a stream; nginx's ``client_body_timeout``."""
+HEADER_BYTES_MAX = 16 * 1024
+"""The request line and the headers together.  It fits a JWT and cookies, and bounds the header cache."""
+HEADERS_MAX = 500
+"""The number of header fields, each of which costs far more memory and time than its bytes."""
 
 
 class BodyReceiver(Protocol):
@@ -63,11 +75,13 @@ class RequestBodyPolicy(NamedTuple):
         path_prefixes: Their path prefixes.
         bytes_max: The size limit of a fully buffered body.
         is_streaming_path: Returns whether a chunked request for a path is streamed.
+        flag: The flag from which ``bytes_max`` follows, if any, for the error message.
     """
 
     path_prefixes: tuple[bytes, ...] = ()
     bytes_max: int = 0
     is_streaming_path: Callable[[bytes], bool] = lambda path: False
+    flag: str = ""
 
 
 class Request(SiteRequest):
@@ -150,7 +164,10 @@ class Request(SiteRequest):
             self.is_api_call
             and self.channel.site.buffered_body_bytes + len(data) > SITE_BUFFERED_BODY_BYTES_MAX
         ):
-            self._reject_oversized_body()
+            self._reject_body(
+                f"unfinished requests have reached the limit of {SITE_BUFFERED_BODY_BYTES_MAX} bytes; "
+                "try again later"
+            )
         elif self._body_receiver is not None:
             self._undelivered_body += data
             if not self._body_slice_timer.is_pending:
@@ -239,15 +256,31 @@ class Request(SiteRequest):
             super().setHeader(name, value)
 
     def _reject_oversized_body(self) -> None:
-        """Respond with status 413 and close the connection without reading the rest of the body."""
-        if not self._is_rejected_as_oversized:
-            self._is_rejected_as_oversized = True
-            self.requestHeaders.removeHeader(b"Expect")
-            if not self.startedWriting:
-                self.channel.write(
-                    b"HTTP/1.1 413 Request Entity Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-                )
-            self.channel.loseConnection()
+        flag = self.channel.site.body_policy.flag
+        advice = f"; send less, or raise {flag}" if flag and self.is_api_call else ""
+        self._reject_body(f"request body is larger than the limit of {self._body_bytes_max} bytes{advice}")
+
+    def _reject_body(self, message: str) -> None:
+        """Respond with status 413, unless the response has begun, and close the connection."""
+        self._is_rejected_as_oversized = True
+        self.requestHeaders.removeHeader(b"Expect")
+        if not self.startedWriting:
+            self.channel.write(_encode_rejection(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message))
+        if self.is_streaming:
+            self.channel.loseConnection()  # its call is running, and ends only with the connection
+        else:
+            self._discard_body()
+            self.content.truncate(0)
+            self.channel.close_after_rejection()
+
+
+def _encode_rejection(status: HTTPStatus, message: str) -> bytes:
+    """Return a connection's last response, in the form of the JSON gateway's errors."""
+    body = json.dumps({"code": int(Code.RESOURCE_EXHAUSTED), "message": message}, separators=(",", ":"))
+    return (
+        f"HTTP/1.1 {status.value} {status.phrase}\r\nConnection: close\r\n"
+        f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+    ).encode()
 
 
 def _to_origin_form(target: bytes) -> bytes:
@@ -274,19 +307,36 @@ class Channel(HTTPChannel):
 
     Pipelined requests wait in a bounded backlog.  One is started per reactor turn, and none while the
     transport's send buffer is full, so a client that does not read costs one response.
+
+    The only timeout is for a client that stalls within a request.  The port closes other connections when it
+    needs their slot or their memory; see `twistedetcd.protocols.http1.connections`.
+
+    Attributes:
+        idle_connections: The port's idle connections, if it evicts them.
+        blocked_connections: The port's connections with unread responses, if it limits their memory.
     """
 
+    MAX_LENGTH = totalHeadersSize = HEADER_BYTES_MAX
+    maxHeaders = HEADERS_MAX
+
+    idle_connections: IdleConnections | None = None
+    blocked_connections: BlockedConnections | None = None
     transport: Any
     site: Any
     _is_websocket = False
     _is_draining = False
+    _is_lost = False
     _is_send_buffer_full = False  # the transport's send buffer
     _bytes_fed_to_parser = 0  # passed to `twisted.web` since it was last idle
     _request_header_block = b""  # the current request's headers, if they arrived in one read
     _fast_path_request: CachedHeadersRequest | None = None
     _pipelined_input = b""
+    _has_request_begun = False  # from its first byte to the end of its response
+    _header_bytes = 0
+    _lingering_close: LingeringClose | None = None
 
     def connectionMade(self) -> None:
+        self._request_stall_timer = Timer(self.site.clock)
         self._pipelined_input_timer = Timer(self.site.clock)
         self._uses_tls = self.isSecure()
         self._unwrapped_transport = self.transport
@@ -301,11 +351,33 @@ class Channel(HTTPChannel):
     def dataReceived(self, data: bytes) -> None:
         if self.transport.disconnecting:
             return  # TLS continues reading until the client closes its side, too
+        if self._lingering_close is not None:
+            self._lingering_close.discard(data)
+            return
+        if self.idle_connections is not None:
+            self.idle_connections.discard(self)
+        self._request_stall_timer.stop()
         if self._pipelined_input or self._must_buffer_input():
             self._pipelined_input += data
             self.pause_or_resume_reading()
         else:
             self._parse_request_bytes(data)
+            self._wait_for_input()
+
+    def _wait_for_input(self) -> None:
+        """If it is the client's turn, time the rest of its request, or report the connection as idle."""
+        if self._is_closing() or self._is_send_buffer_full or self._pipelined_input:
+            self._request_stall_timer.stop()
+        elif not self._has_request_begun:
+            if self.idle_connections is not None:
+                self.idle_connections.add(self)
+        elif self._has_request_in_flight() or (self.requests and self.requests[0].is_streaming):
+            self._request_stall_timer.stop()
+        elif not self._request_stall_timer.is_pending:
+            self._request_stall_timer.start(REQUEST_STALL_SECONDS, self.loseConnection)
+
+    def _is_closing(self) -> bool:
+        return self._is_lost or self._lingering_close is not None or self.transport.disconnecting
 
     def _has_request_in_flight(self) -> bool:
         """Whether a request has been received completely and its response has not ended."""
@@ -320,6 +392,8 @@ class Channel(HTTPChannel):
         return self._is_send_buffer_full or self._has_request_in_flight()
 
     def _parse_request_bytes(self, data: bytes) -> None:
+        # Some clients send an empty line after a body (RFC 9112, 2.2).
+        self._has_request_begun = self._has_request_begun or bool(data.lstrip(b"\r\n"))
         if self._fast_path_request is None and not self._bytes_fed_to_parser:
             data = _convert_lf_to_crlf(data)
             end = data.find(HEADERS_TERMINATOR) + len(HEADERS_TERMINATOR)
@@ -332,19 +406,35 @@ class Channel(HTTPChannel):
             self._bytes_fed_to_parser += len(data)
             super().dataReceived(data)
             return
-        self.resetTimeout()
         self._fast_path_request.data_received(data)
 
     def lineReceived(self, line: bytes) -> None:
         """Record the request line, which Twisted only exposes after the body."""
+        if self._lingering_close is not None:
+            return
         if not self.requests:  # pipelined requests are parsed one at a time
             self.request_line = line.split()
-        super().lineReceived(line)
+        self._header_bytes += len(line)
+        if self._header_bytes > HEADER_BYTES_MAX:
+            self.lineLengthExceeded(line)  # Twisted would respond with status 400, and give no reason
+        else:
+            super().lineReceived(line)
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        """Reject a request with an overlong header line."""
-        self.transport.write(b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n")
-        self.loseConnection()
+        """Reject a request whose headers are too large."""
+        if self._lingering_close is None:
+            message = f"request headers are larger than the limit of {HEADER_BYTES_MAX} bytes"
+            self.write(_encode_rejection(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, message))
+            self.close_after_rejection()
+
+    def close_after_rejection(self) -> None:
+        """Close the connection so that a client that first sends its whole request can read the response."""
+        if isinstance(self._unwrapped_transport, Connection):
+            self.transport.unregisterProducer()
+            self._lingering_close = LingeringClose(self._unwrapped_transport, self.site.clock)
+            self._lingering_close.start()
+        else:
+            self.loseConnection()  # TLS always lingers, and HTTP/2 ends only the stream
 
     def send_response(self, response: bytes, rest: bytes) -> None:
         """Send an HTTP response; ``rest`` is the input that followed its request."""
@@ -353,18 +443,21 @@ class Channel(HTTPChannel):
         else:
             self.transport.write(response)
         self._fast_path_request = None
+        self._has_request_begun = False
         if self._is_draining:
             self.loseConnection()
         elif rest or self._pipelined_input:
             self._pipelined_input = rest + self._pipelined_input
             self._schedule_pipelined_input()
+        else:
+            self._wait_for_input()
 
     def drain(self) -> None:
         """Close the connection after the response to the request that has begun, or now if there is none."""
         self._is_draining = True
         self.persistent = False
         request = self.requests[0] if self.requests else self._fast_path_request
-        if request is None:
+        if request is None or self._lingering_close is not None:
             self.loseConnection()
         else:
             request.setHeader(b"Connection", b"close")
@@ -375,7 +468,8 @@ class Channel(HTTPChannel):
     def setLineMode(self, extra: bytes = b"") -> None:
         """Move pipelined input to the backlog after a request, so `twisted.web` does not parse it yet."""
         super().setLineMode()
-        self._bytes_fed_to_parser = 0
+        self._bytes_fed_to_parser = self._header_bytes = 0
+        self._has_request_begun = False
         self._pipelined_input = extra + self.clearLineBuffer() + self._pipelined_input
         self._schedule_pipelined_input()
 
@@ -387,9 +481,10 @@ class Channel(HTTPChannel):
         ):
             self._pipelined_input_timer.start(0, self._parse_pipelined_input)
         self.pause_or_resume_reading()
+        self._wait_for_input()
 
     def _parse_pipelined_input(self) -> None:
-        if self._must_buffer_input() or self.transport.disconnecting:
+        if self._must_buffer_input() or self._is_closing():
             return
         # Input that the parser holds is not counted, so it gets a bounded part.
         data, self._pipelined_input = (
@@ -412,6 +507,13 @@ class Channel(HTTPChannel):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._pipelined_input = b""
         self._pipelined_input_timer.stop()
+        self._request_stall_timer.stop()
+        self._is_lost = True
+        for connections in (self.idle_connections, self.blocked_connections):
+            if connections is not None:
+                connections.discard(self)
+        if self._lingering_close is not None:
+            self._lingering_close.stop()
         cached_request, self._fast_path_request = self._fast_path_request, None
         if cached_request is not None:
             cached_request.connection_lost(reason)
@@ -423,7 +525,6 @@ class Channel(HTTPChannel):
         request = self.requests[-1]
         if request.is_streaming:
             self.persistent = False
-            self.setTimeout(None)
             if self.length == 0:
                 self._is_websocket = True
                 self.length = None  # all that follows is for the request
@@ -448,16 +549,23 @@ class Channel(HTTPChannel):
 
     def pauseProducing(self) -> None:
         self._is_send_buffer_full = True
+        self._request_stall_timer.stop()  # the rest of a request is not read meanwhile
+        if self.idle_connections is not None:
+            self.idle_connections.discard(self)
+        if self.blocked_connections is not None:
+            self.blocked_connections.add(self)
         super().pauseProducing()
 
     def resumeProducing(self) -> None:
         self._is_send_buffer_full = False
+        if self.blocked_connections is not None:
+            self.blocked_connections.discard(self)
         super().resumeProducing()
         self._schedule_pipelined_input()
 
     def pause_or_resume_reading(self) -> None:
         """Pause or resume reading from the client, according to what is buffered in either direction."""
-        if self.transport.disconnecting:
+        if self._is_closing():
             return
         if self.requests and self.requests[0].is_streaming:
             pause = self._is_send_buffer_full or bool(self._pipelined_input) or self.requests[0].paused
@@ -477,7 +585,9 @@ class Channel(HTTPChannel):
         that it was waiting for goes to another client.
         """
         request = self.requests[0] if self.requests else None
-        if request is not None and request.received and not request.is_api_call:
+        if self._lingering_close is not None:
+            self.loseConnection()
+        elif request is not None and request.received and not request.is_api_call:
             self.persistent = False
         elif request is None and self._fast_path_request is None:
             self.loseConnection()
@@ -485,7 +595,17 @@ class Channel(HTTPChannel):
             self.transport.abortConnection()  # the client may never read the buffered output
 
     def writeConnectionLost(self) -> None:
-        """Do nothing; the server never half-closes."""
+        """Do nothing; a `LingeringClose` waits for the client's side."""
+
+
+def report_to_port(
+    protocol: IProtocol | None, idle: IdleConnections, blocked: BlockedConnections | None = None
+) -> None:
+    """Make a new `Channel`, which may be wrapped, report to its port.  Other protocols are ignored."""
+    while isinstance(protocol, ProtocolWrapper):
+        protocol = protocol.wrappedProtocol
+    if isinstance(protocol, Channel):
+        protocol.idle_connections, protocol.blocked_connections = idle, blocked
 
 
 class BodyLimitingSite(Site):
@@ -506,7 +626,8 @@ class BodyLimitingSite(Site):
     requestFactory = Request
 
     def __init__(self, root: Resource, clock: IReactorTime, bodies: RequestBodyPolicy | None = None) -> None:
-        super().__init__(root, reactor=clock)
+        # Twisted's timeout also closes idle connections, and those whose response is still being sent.
+        super().__init__(root, timeout=None, reactor=clock)
         self.clock = clock
         self.body_policy = bodies or RequestBodyPolicy()
         self.buffered_body_bytes = 0

@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.internet.interfaces import (
     IAddress,
-    IDelayedCall,
     IOpenSSLServerConnectionCreator,
     IProtocolFactory,
     IReactorTime,
@@ -18,6 +17,7 @@ from twisted.internet.tcp import Connection
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
+from twistedetcd.protocols.linger import LingeringClose
 from twistedetcd.protocols.tls.one_record import (
     HEADER_BYTES,
     PLAINTEXT_BYTES_MAX,
@@ -36,9 +36,6 @@ from twistedetcd.util.twisted_private import (
 )
 
 __all__ = ["SecureFactory", "UnbufferedTLSTransport"]
-
-LINGER_SECONDS = 30.0
-"""How long a client may take to close its side after ours; the default of nginx's ``lingering_time``."""
 
 
 class SecureFactory(TLSMemoryBIOFactory):
@@ -152,29 +149,21 @@ def _send_or_buffer(tcp: Connection, socket: Any, data: bytes) -> bool:
 
 class _TLSServerProtocol(UnbufferedTLSTransport):
     factory: SecureFactory
-    _linger_timer: IDelayedCall | None = None
+    _lingering_close: LingeringClose | None = None
 
     def _close_socket(self) -> None:
-        """
-        Close only the sending side, and discard input until the client closes too (RFC 9112, 9.6).
-
-        Input on a fully closed socket, such as the rest of an upload or a WINDOW_UPDATE, makes the kernel
-        reset the connection and drop the part of the response that it has not delivered yet.
-        """
         tcp = self.transport
         if tcp.disconnecting or not hasattr(tcp, "loseWriteConnection"):
             tcp.loseConnection()
-        elif self._linger_timer is None:
-            self._linger_timer = self.factory.clock.callLater(LINGER_SECONDS, tcp.loseConnection)
-            self.dataReceived = lambda data: None  # type: ignore[method-assign]
-            tcp.loseWriteConnection()
-            tcp.resumeProducing()
+        elif self._lingering_close is None:
+            self._lingering_close = LingeringClose(tcp, self.factory.clock)
+            self.dataReceived = self._lingering_close.discard  # type: ignore[method-assign]
+            self._lingering_close.start()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         connection = self.getHandle()
         super().connectionLost(reason)
-        timer, self._linger_timer = self._linger_timer, None
-        if timer is not None and timer.active():
-            timer.cancel()
+        if self._lingering_close is not None:
+            self._lingering_close.stop()
         if isinstance(connection, VerifyingConnection) and not connection.handshake_completed:
             self.factory.refused(self.getPeer(), connection.refusal_reason or describe_tls_failure(reason))

@@ -10,15 +10,17 @@ from twisted.logger import Logger
 from twisted.protocols.policies import WrappingFactory
 from twisted.web.http import Request
 from twisted.web.resource import Resource
-from twisted.web.server import Site
 
 from twistedetcd.api.http.page import error, text
 from twistedetcd.config import Config
+from twistedetcd.protocols.http1.site import BodyLimitingSite
+from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.turn import Turn
 from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.security import client_tls_options
 
 LISTEN_BACKLOG = 50
-IDLE_CONNECTION_SECONDS = 5
+CONNECTIONS_MAX = 50  # as once the member has opened
 
 
 class WaitingProbes:
@@ -28,10 +30,11 @@ class WaitingProbes:
 
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config, self._reactor = config, reactor
-        self._factory = WrappingFactory(
-            _QuietSite(_ProbeResource(), timeout=IDLE_CONNECTION_SECONDS, reactor=reactor)
+        self._site = WrappingFactory(BodyLimitingSite(_ProbeResource(), reactor))
+        self._site.noisy = False
+        self._factory = ClientPortFactory(
+            reactor, Turn(reactor), {}, self._site, connections_max=CONNECTIONS_MAX
         )
-        self._factory.noisy = False
         self._ports: list[IListeningPort] = []
 
     def open(self) -> None:
@@ -47,16 +50,10 @@ class WaitingProbes:
     def close(self) -> Deferred[Any]:
         """Stop listening, and close the connections.  May be called more than once."""
         ports, self._ports = self._ports, []
-        for connection in list(self._factory.protocols):
+        connections: list[Any] = [*self._factory.sniffing_connections, *self._factory.connections]
+        for connection in [*connections, *self._site.protocols]:
             connection.transport.abortConnection()
         return gatherResults([maybeDeferred(port.stopListening) for port in ports], consumeErrors=True)
-
-
-class _QuietSite(Site):
-    noisy = False
-
-    def log(self, request: Request) -> None:
-        """Write no access log: a probe is no event."""
 
 
 class _ProbeResource(Resource):

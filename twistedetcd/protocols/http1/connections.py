@@ -1,0 +1,103 @@
+"""
+The HTTP/1.1 connections that a port may close at its limits: idle ones, and those with unread responses.
+
+No timer closes either kind.  HTTP/1.1 cannot announce that a connection is about to close, so a request that
+is on its way at that moment fails, and its client cannot tell that it was not applied.  With a timer, that
+happens regularly to a client that calls at the timer's interval.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol
+
+from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.grpc.response_buffers import STALL_CHECK_SECONDS, ConnectionBacklog
+from twistedetcd.protocols.writing import close_socket_now, has_pending_io, measure_send_buffer
+
+
+class Connection(Protocol):
+    """A connection, as seen by its port."""
+
+    transport: Any
+
+    def loseConnection(self) -> None:
+        """Close the connection after its buffered output."""
+
+
+class IdleConnections:
+    """The connections of a port that wait for a request, in the order in which they became idle."""
+
+    def __init__(self) -> None:
+        # A plain dict takes quadratic time when it is emptied from the front.
+        self._connections: OrderedDict[Connection, None] = OrderedDict()
+
+    def add(self, connection: Connection) -> None:
+        """Record that a connection is idle.  If it already was, it keeps its place."""
+        self._connections[connection] = None
+
+    def discard(self, connection: Connection) -> None:
+        """Record that a connection is in use or closed."""
+        self._connections.pop(connection, None)
+
+    def evict_oldest(self) -> bool:
+        """
+        Close the connection that has been idle longest, and return whether there was one.
+
+        A connection is skipped if a request waits in its socket, or the end of a response in its transport.
+        A request that arrives later is never read, so it is not applied.
+        """
+        oldest = next((one for one in self._connections if not has_pending_io(one.transport)), None)
+        if oldest is None:
+            return False
+        self.discard(oldest)
+        transport = oldest.transport
+        oldest.loseConnection()
+        # The reactor accepts a hundred connections in a row, which could use up the file descriptors.
+        close_socket_now(transport)
+        return True
+
+
+class BlockedConnections:
+    """
+    The connections of a port whose send buffer is full.
+
+    Args:
+        on_blocked: Called when one is added.  The owner must then call `measure` regularly.
+        counters: Counts the connections that are ended for their memory.
+    """
+
+    def __init__(self, on_blocked: Callable[[], None], counters: CallCounters) -> None:
+        self._on_blocked = on_blocked
+        self._counters = counters
+        self._backlogs: dict[Connection, ConnectionBacklog] = {}
+        self._next_stall_check_at = 0.0
+
+    def __len__(self) -> int:
+        return len(self._backlogs)
+
+    def add(self, connection: Connection) -> None:
+        """Record that a connection's send buffer is full."""
+        if connection not in self._backlogs:
+            self._backlogs[connection] = ConnectionBacklog(partial(self._end, connection))
+            self._on_blocked()
+
+    def _end(self, connection: Connection) -> None:
+        self._counters.record_refusal("stalled_streams")
+        # After an orderly close, a truncated response without a length would look complete.
+        connection.transport.abortConnection()
+
+    def discard(self, connection: Connection) -> None:
+        """Record that a connection has sent its buffer, or is closed."""
+        self._backlogs.pop(connection, None)
+
+    def measure(self, now: float) -> list[ConnectionBacklog]:
+        """Return what each connection holds, and for how long its client has not read."""
+        is_stall_check = now >= self._next_stall_check_at
+        if is_stall_check:
+            self._next_stall_check_at = now + STALL_CHECK_SECONDS
+        for connection, backlog in self._backlogs.items():
+            backlog.update(*measure_send_buffer(connection.transport), is_stall_check)
+        return list(self._backlogs.values())
