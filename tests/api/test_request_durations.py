@@ -57,14 +57,14 @@ class RequestDurationTests(APICase):
                 request = RangeRequest(key=b"a", serializable=serializable, **fields)
                 self.begin(RANGE, request)
                 self.begin(TXN, TxnRequest(success=[RequestOp(request_range=request)]))
-        self.member.intake.wait_for_read_index()
+        self.member.reads.wait_for_read_index()
         self.running.end_turn()
         for kind in ("Range", "ReadonlyTxn"):
             self.assertEqual((4, 2), (self.sample("count", kind), self.sample("count", kind, "false")), kind)
 
     def test_timed_out_read_counts_as_a_failure(self) -> None:
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
-        self.patch(self.running.node.read_index_tracker, "_request_read_index", lambda context: None)
+        self.patch(self.running.node.reads, "_request_read_index", lambda context: None)
         self.begin(RANGE, RangeRequest(key=b"a"))
         self.running.pump(8.0)
         self.assertEqual((0, 1), (self.sample("count", "Range"), self.sample("count", "Range", "false")))

@@ -142,7 +142,7 @@ class RecorderTests(RecordingCase):
 class ConfirmationTests(RecordingCase):
     def run_confirmation(self, read_seconds, samples=None):
         delays = iter(read_seconds)
-        self.member.intake.wait_for_read_index = Mock(
+        self.member.reads.wait_for_read_index = Mock(
             side_effect=lambda **_: succeed(self.clock.advance(next(delays)))
         )
         self.member.revision_sampler.fetch_leader_samples.return_value = samples
@@ -151,7 +151,7 @@ class ConfirmationTests(RecordingCase):
     def test_slow_read_is_repeated_twice(self):
         self.failureResultOf(self.run_confirmation([3, 3, 3]), TimeoutError)
         self.successResultOf(self.run_confirmation([3, 3, 0]))
-        self.member.intake.wait_for_read_index.assert_called_with(for_learners=True)
+        self.member.reads.wait_for_read_index.assert_called_with(for_learners=True)
 
     def test_undated_changes_get_the_samples_up_to_the_own_revision(self):
         self.commit(1001, "p")

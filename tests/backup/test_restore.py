@@ -245,7 +245,7 @@ class TimeTests(BackupCase):
     def test_time_at_which_the_member_lagged_is_refused_and_listed_as_unknown(self):
         self.start()
         with patch.object(
-            self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError())
+            self.disk_member.member.reads, "wait_for_read_index", lambda **_: fail(NoLeaderError())
         ):
             self.advance(10)
             moment = self.now()

@@ -58,7 +58,7 @@ class ScheduleTests(BackupCase):
     def test_member_without_a_quorum_lags_after_two_seconds_and_fails_every_minute(self):
         self.start()
         self.advance(10)
-        self.patch(self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
+        self.patch(self.disk_member.member.reads, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
         for second in range(1, 125):
             self.advance(1)
             self.assertEqual(second if second > 2 else 0, self.backups.status().lag_seconds)
@@ -76,10 +76,10 @@ class ScheduleTests(BackupCase):
             return held_reads[-1]
 
         self.start()
-        intake, held_reads = self.disk_member.member.intake, []
+        reads, held_reads = self.disk_member.member.reads, []
         for phase in range(16):  # Each round takes a sixteenth more than four seconds.
             advance(42)
-            with patch.object(intake, "wait_for_read_index", wait_for_leader):
+            with patch.object(reads, "wait_for_read_index", wait_for_leader):
                 advance(23)
             # The leader's samples of the revision cannot date this change.
             self.propose(LEASE_GRANT, LeaseGrantRequest(ID=1 + phase, TTL=1000))

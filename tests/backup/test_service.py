@@ -93,7 +93,7 @@ class ArchiveTests(BackupCase):
     def test_member_without_a_quorum_reports_lag_and_takes_no_snapshot(self):
         self.start(backup_interval_seconds=10)
         self.advance(1)
-        self.patch(self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
+        self.patch(self.disk_member.member.reads, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
         self.advance(30)
         files, success_time = self.files("*"), self.backups.status().last_success_time
         self.advance(40)
@@ -325,7 +325,7 @@ class WarningTests(BackupCase):
     def test_failed_first_upload_is_blamed_on_the_target_even_without_a_quorum(self):
         self.patch(targets.shutil, "copyfileobj", Mock(side_effect=PermissionError(errno.EACCES, "denied")))
         self.start()
-        self.patch(self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
+        self.patch(self.disk_member.member.reads, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
         self.advance(30)
         self.assertRegex(self.listed(), "No upload.*denied.*writable")
 

@@ -31,13 +31,17 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, HardState
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits, CatchUpLog
+from twistedetcd.server.consensus.conf_changes import ConfChangeQueue
+from twistedetcd.server.consensus.deadline import BatchDeadline
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import LogTail, LogTrimmer
-from twistedetcd.server.consensus.proposals import Proposals
-from twistedetcd.server.consensus.raftnode import RaftLog
-from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.consensus.raftnode import RaftLog, RaftRequests
+from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
+from twistedetcd.server.consensus.space_gate import SpaceGate
+from twistedetcd.server.consensus.writes import WriteConditions, Writes
 from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.storage.quota import Quota
 from twistedetcd.startup.assembly import INITIAL_REQUEST_ID_BOUND, MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
@@ -66,11 +70,6 @@ CONFIG = parse(
 )
 
 
-def unguarded_proposals(raft: RawNode) -> Proposals:
-    """Return the proposals of a cluster without Go etcd members."""
-    return Proposals(raft, SimpleNamespace(may_have_go_etcd=False), lambda failed: None)
-
-
 def raft_log(raft: RawNode, storage: MemoryStorage, wal: IWAL) -> RaftLog:
     """Return the log of a bare `RaftNode`."""
     log = CatchUpLog(None, CatchUpLimits())
@@ -79,20 +78,29 @@ def raft_log(raft: RawNode, storage: MemoryStorage, wal: IWAL) -> RaftLog:
     return RaftLog(storage, wal, LogTrimmer(raft, log, holds, LogTail(5000, log.limits.memory_bytes)))
 
 
-def idle_intake(raft: RawNode) -> RequestIntake:
-    """Return an intake without limits, for tests of a bare `RaftNode`."""
-    conditions = AdmissionConditions(
-        quota=None,
-        auth=None,
-        overload_rejections=None,
-        is_learner=bool,
-        is_overloaded=bool,
-        is_catching_up=lambda: False,
-        is_leader_lost=bool,
-        deadline=float,
+def idle_requests(
+    raft: RawNode, now=lambda: 0.0, is_leader_lost=lambda: False, is_overloaded=lambda: False
+) -> RaftRequests:
+    """Return the requests of a member without a quota, users or Go etcd peers, for a bare `RaftNode`."""
+    deadline, slow_log = BatchDeadline(now, TIMEOUT_SECONDS, lambda: None), SlowRequestLog(TIMEOUT_SECONDS)
+    space, auth = SpaceGate(Quota(None, 1 << 20, lambda: 0), lambda: False), SimpleNamespace(enabled=False)
+    conditions = WriteConditions(
+        auth=auth,
+        space=space,
+        etcd_guard=SimpleNamespace(may_have_go_etcd=False),
+        is_leader_lost=is_leader_lost,
+        is_overloaded=is_overloaded,
     )
-    reads = ReadIndex(0, raft.read_index, float, SlowRequestLog(TIMEOUT_SECONDS))
-    return RequestIntake(unguarded_proposals(raft), reads, RequestEncoder(0), conditions, lambda: None)
+    admission = AdmissionConditions(
+        space=space, auth=auth, overload_rejections=None, is_learner=lambda: False
+    )
+    writes = Writes(raft, conditions, deadline, slow_log)
+    return RaftRequests(
+        intake=RequestIntake(writes, RequestEncoder(1 << 20), admission, deadline),
+        writes=writes,
+        reads=ReadIndex(0, raft.read_index, admission.is_learner, deadline, slow_log),
+        conf_changes=ConfChangeQueue(raft, lambda: writes.applied_term, lambda: None),
+    )
 
 
 @implementer(IWAL)
@@ -349,7 +357,7 @@ class MemberHarness:
     def get(self, key: bytes) -> Client:
         """A linearizable read; its outcome is the values found."""
         client = Client()
-        self.member.intake.read(self._get, client, key)
+        self.member.reads.add(ReadKind.RANGE, self._get, client, key)
         return client
 
     def _get(self, client: Client, key: bytes) -> None:

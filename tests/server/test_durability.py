@@ -13,6 +13,7 @@ from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import EntryType
 from twistedetcd.server.consensus.intake import QUEUED_PROPOSALS_MAX
 from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES
+from twistedetcd.server.consensus.readindex import ReadKind
 from twistedetcd.server.member import DEADLINE_SWEEP_SECONDS
 
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -218,8 +219,8 @@ class FailureTests(SynchronousTestCase):
             raise BackendError("no record")
 
         first, second = Client(), Client()
-        self.running.member.intake.read(raise_error, first, None)
-        self.running.member.intake.read(raise_error, second, None)
+        self.running.member.reads.add(ReadKind.CATCH_UP, raise_error, first, None)
+        self.running.member.reads.add(ReadKind.CATCH_UP, raise_error, second, None)
         self.running.end_turn()
         self.assertEqual([STOPPED, STOPPED], [first.outcome, second.outcome])
         self.assert_stopped(BackendError)
@@ -230,8 +231,8 @@ class FailureTests(SynchronousTestCase):
             raise MemoryError
 
         first, second = Client(), Client()
-        self.running.member.intake.read(raise_memory_error, first, None)
-        self.running.member.intake.read(lambda call, request: call.reply(b"1"), second, None)
+        self.running.member.reads.add(ReadKind.CATCH_UP, raise_memory_error, first, None)
+        self.running.member.reads.add(ReadKind.CATCH_UP, lambda call, request: call.reply(b"1"), second, None)
         self.running.end_turn()
         self.assertEqual((Code.INTERNAL, "internal error"), first.outcome)
         self.assertEqual(b"1", second.outcome)

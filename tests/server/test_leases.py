@@ -116,7 +116,7 @@ class LeaseCase(SynchronousTestCase):
     def revokes_in_flight(self) -> int:
         """Return the number of proposed revokes that are not applied yet."""
         return sum(
-            proposal.request.kind == kinds.LEASE_REVOKE for proposal in self.running.member.intake.proposals
+            write.request.kind == kinds.LEASE_REVOKE for write in self.running.member.writes.past_window()
         )
 
 

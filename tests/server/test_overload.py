@@ -42,7 +42,7 @@ class OverloadTests(SynchronousTestCase):
     def test_writes_that_wait_for_a_stalled_wal_are_bounded_in_bytes(self):
         running = self.running
         self.patch(intake, "QUEUED_PROPOSALS_MAX", 5000)
-        running.member.intake.proposals.window.bytes_max = 1000
+        running.member.writes.window.bytes_max = 1000
         self.patch(window, "WAITING_BYTES_MAX", 1000)
         self.patch(type(running.pending), "is_full", False)
         running.wal.holding = True

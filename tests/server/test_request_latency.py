@@ -12,6 +12,7 @@ from tests.server.harness import Client, HeldWAL, MemberHarness
 from twistedetcd.apply.request import TXN
 from twistedetcd.apply.txn import unpack_txn
 from twistedetcd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from twistedetcd.server.consensus.readindex import ReadKind
 
 
 class SlowRequestLogTests(SynchronousTestCase):
@@ -58,10 +59,12 @@ class SlowRequestLogTests(SynchronousTestCase):
         self.assertEqual(1, len(self.logged_lines(1.2)))
 
     def test_timed_out_writes_and_reads_are_logged_as_slow(self) -> None:
-        reads = self.running.node.read_index_tracker
+        reads = self.running.node.reads
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
         self.patch(reads, "_request_read_index", lambda context: None)
-        self.running.member.intake.read(lambda call, request: None, Client(), RangeRequest(key=b"r"))
+        self.running.member.reads.add(
+            ReadKind.RANGE, lambda call, request: None, Client(), RangeRequest(key=b"r")
+        )
         self.wal.holding = True
         with captured_logs() as events:
             self.running.put(b"p")

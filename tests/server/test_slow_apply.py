@@ -211,7 +211,7 @@ class DeleteTests(SlowApplyCase):
         self.fill_queue()
 
     def test_requests_beyond_the_queue_byte_limit_are_rejected(self) -> None:
-        self.running.member.intake.proposals.window.bytes_max = 300
+        self.running.member.writes.window.bytes_max = 300
         self.patch(window, "WAITING_BYTES_MAX", 100)
         self.fill_queue()
 

@@ -107,7 +107,7 @@ class NoLeaderTests(AbandonedWriteScenario):
         member = self.leaderless_member()
         self.abandon(member, PUT, PUT)
         self.run_for(0.1)
-        self.assertEqual(0, self.node(member).intake.pending_write_count)
+        self.assertEqual(0, self.node(member).writes.pending_count)
 
     def test_write_that_is_cancelled_just_before_the_leader_returns_is_dropped(self):
         member = self.leaderless_member()

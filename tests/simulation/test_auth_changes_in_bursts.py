@@ -43,7 +43,7 @@ class AuthChangeTests(MembershipScenario):
         self.submit(*GRANT_ANN)
         self.submit(kinds.AUTH_ENABLE, pb.AuthEnableRequest())
         self.run_for(0.5)
-        self.member.intake.proposals.window.bytes_max = 2500
+        self.member.writes.window.bytes_max = 2500
 
     def submit(self, kind, request, caller=None, member=None):
         member, call = member or self.member, Client()

@@ -57,7 +57,7 @@ class DrainingLeaderTests(MembershipScenario):
         self.run_for(TTL - 0.1)
         self.leader.process.wal_thread.stall()
         self.caller.ask(self.leader, pb.PutRequest(key=b"begins an fsync"))
-        self.wait_until(lambda: self.member.intake.pending_write_count == 2)
+        self.wait_until(lambda: self.member.writes.pending_count == 2)
         self.member.drain()
         renewal = self.renew()
         self.run_for(0.1)

@@ -7,9 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.tiers import if_long, quick
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.errors import LeaderChangedError
-from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.testing.simulation.drills.disturbances import DISTURBANCES
 from twistedetcd.testing.simulation.drills.scenario import run_drills
 
@@ -47,18 +46,18 @@ class MutationTests(SynchronousTestCase):
         self.assert_detected("a new user and role")
 
     def test_detects_lost_writes_that_keep_the_window(self):
-        self.patch(Proposals, "uncount_forwarded", lambda proposals, recipient: None)
+        self.patch(Writes, "on_connection_closed", lambda writes, member: None)
         self.assert_detected("a reset connection")
 
     def test_detects_reads_that_fail_because_the_leader_changed(self):
-        self.patch(ReadIndex, "leader_changed", lambda reads: reads.fail_all(LeaderChangedError()))
+        self.patch(ReadIndex, "leader_changed", lambda reads: reads.stop(LeaderChangedError()))
         self.assert_detected("a short pause")
 
     def test_detects_a_timeout_that_fails_recent_writes(self):
-        fail = RequestIntake._fail_waiting_writes
+        fail = Writes._fail_waiting
 
-        def fail_all_with_the_first(intake, cutoff, error):
-            fail(intake, inf if intake.proposals.failed_count else cutoff, error)
+        def fail_all_with_the_first(writes, cutoff, error):
+            fail(writes, inf if writes.failed_count else cutoff, error)
 
-        self.patch(RequestIntake, "_fail_waiting_writes", fail_all_with_the_first)
+        self.patch(Writes, "_fail_waiting", fail_all_with_the_first)
         self.assert_detected("a long pause")

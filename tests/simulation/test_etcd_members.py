@@ -126,8 +126,8 @@ class TransactionGuardTests(MixedClusterScenario):
 
     def test_queued_txns_that_would_crash_etcd_are_rejected_if_etcd_is_detected_before_append(self):
         leader = self.leader
-        intake = self.node(leader).intake
-        paused = self.patch(intake, "flush", lambda: None)
+        intake, writes = self.node(leader).intake, self.node(leader).writes
+        paused = self.patch(writes, "flush", lambda is_log_full: None)
         step = self.node(leader).step
         self.patch(
             self.node(leader),
@@ -138,7 +138,7 @@ class TransactionGuardTests(MixedClusterScenario):
         )
         own, adopted = self.send_request(CRASHING_TXN, leader), self.send_request(CRASHING_TXN, self.other)
         harmless = self.send_request(PutRequest(key=b"j"), leader)
-        self.wait_until(lambda: len(intake.proposals.queued) == 3)
+        self.wait_until(lambda: len(writes.queued) == 3)
         before = self.commit_index(leader)
         self.identify(self.etcd, leader)
         paused.restore()

@@ -91,8 +91,8 @@ class ReadTests(LeaderChangeScenario):
         handle_read_states = ReadIndex.handle_read_states
 
         def confirm_all(tracker, states, applied):
-            tracker._reads_in_flight += tracker.queued_reads
-            tracker.queued_reads.clear()
+            tracker._in_flight += tracker.queued
+            tracker.queued.clear()
             handle_read_states(tracker, states, applied)
 
         self.patch(ReadIndex, "handle_read_states", confirm_all)

@@ -141,8 +141,8 @@ class LeaseTests(LeaseScenario):
             self.grant(number, 3)
             self.attach(b"%d" % number, number)
         deposed = self.leader
-        pending = self.assembly(deposed).member.intake.proposals
-        self.transfer_with_pending_proposal(self.followers[0], lambda: bool(pending))
+        writes = self.assembly(deposed).member.writes
+        self.transfer_with_pending_proposal(self.followers[0], lambda: bool(writes.pending_count))
         self.wait_until(lambda: not self.keys(self.leader), 30.0)
         self.assertEqual(set(), sent & {kinds.LEASE_REVOKE})
         self.assertEqual(1, len(self.kv_hashes()))
@@ -182,8 +182,8 @@ class CheckpointTests(LeaseScenario):
         sent = self.forwarded_kinds()
         self.grant(7, 60)
         self.run_for(3.0)
-        pending = self.assembly(self.leader).member.intake.proposals
-        self.transfer_with_pending_proposal(self.followers[0], lambda: bool(pending))
+        writes = self.assembly(self.leader).member.writes
+        self.transfer_with_pending_proposal(self.followers[0], lambda: bool(writes.pending_count))
         self.run_for(5.0)
         self.assertEqual(set(), sent & {kinds.LEASE_CHECKPOINT})
 

@@ -30,7 +30,7 @@ class AbandonedLockTests(MembershipScenario):
 
     def test_abandoned_join_that_waits_for_its_turn_is_dropped(self):
         self.response_to(LeaseGrantRequest(ID=LOCK.lease, TTL=60))
-        self.node(self.leader).intake.proposals.window.bytes_max = 2500
+        self.node(self.leader).writes.window.bytes_max = 2500
         appends = self.world.network.hold(is_message(MessageType.APP))
         puts = [self.caller.ask(self.leader, PutRequest(key=b"k", value=bytes(1000))) for _ in range(6)]
         self.run_for(0.1)

@@ -37,10 +37,10 @@ from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import ConsistentIndex
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog
-from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
-from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.manager import Leases
@@ -335,7 +335,7 @@ class MutationTests(SynchronousTestCase):
 
     def test_detects_linearizable_read_served_from_local_state(self) -> None:
         self.patch(
-            RequestIntake, "read", lambda member, execute, call, request, _=False: execute(call, request)
+            ReadIndex, "add", lambda reads, kind, execute, call, request, _=False: execute(call, request)
         )
         self.assert_caught()
 
@@ -365,7 +365,7 @@ class MutationTests(SynchronousTestCase):
         self.assert_caught()
 
     def test_detects_held_write_that_is_proposed_after_its_caller_gave_up(self) -> None:
-        self.patch(Proposals, "drop_cancelled", lambda proposals: None)
+        self.patch(Writes, "_drop_cancelled", lambda writes: None)
         self.assert_caught()
 
     def test_detects_handler_write_that_outlives_its_call(self) -> None:

@@ -13,6 +13,7 @@ from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server import slow_disk
+from twistedetcd.server.consensus.readindex import ReadKind
 from twistedetcd.testing.checks import Refused, Unknown
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.simulation.machine import Machine
@@ -202,7 +203,7 @@ class SlowDiskTests(MembershipScenario):
         soon = put(b"soon")
         self.run_for(4.0)
         late, read = put(b"late"), Client()
-        member.intake.read(lambda call, request: call.reply(b""), read, None)
+        member.reads.add(ReadKind.CATCH_UP, lambda call, request: call.reply(b""), read, None)
         self.run_for(8.0)
         self.assertIn("etcdserver: request timed out", str(soon.outcome))
         self.assertEqual((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), late.outcome)

@@ -9,8 +9,8 @@ from tests.tiers import extended, quick
 from twistedetcd.pb.rpc_pb2 import MoveLeaderRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus import window
-from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.consensus.window import Lane, WriteWindow
+from twistedetcd.server.consensus.window import WindowLane, WriteWindow
+from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.testing.simulation import burst
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
@@ -33,11 +33,11 @@ class BurstPhaseTests(MembershipScenario):
         self.assertEqual(len(burst.VALUE_SIZES), self.counts["burst_writes"])
 
     def test_detects_a_member_without_a_window(self):
-        self.patch(Lane, "fits", lambda lane, size, limit_bytes: True)
+        self.patch(WindowLane, "fits", lambda lane, size, limit_bytes: True)
         self.assertIn("did not survive a burst", self.problems())
 
     def test_detects_a_timeout_that_starts_on_arrival(self):
-        self.patch(RequestIntake, "_record_progress", lambda intake: None)
+        self.patch(Writes, "_record_progress", lambda writes: None)
         self.assertIn("did not survive a burst", self.problems())
 
     def test_detects_a_write_that_overtakes_its_connection(self):
@@ -53,7 +53,7 @@ class BurstPhaseTests(MembershipScenario):
 class FaultTests(MembershipScenario):
     def send_burst(self, machine):
         """Send six writes, of which two fit the window."""
-        self.node(machine).intake.proposals.window.bytes_max = 2500
+        self.node(machine).writes.window.bytes_max = 2500
         outcomes = []
         for _ in range(6):
             self.caller.ask(machine, PutRequest(key=b"k", value=bytes(1000)), 60.0).addCallback(
@@ -98,7 +98,7 @@ class FaultTests(MembershipScenario):
         hold.end()
         self.run_for(1)
         self.assertEqual([PutResponse] * 6, [type(one) for one in outcomes])
-        self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
+        self.assertEqual(0, self.node(follower).writes.window.proposed_bytes)
 
     def test_neither_a_full_send_queue_nor_a_reset_of_another_peer_frees_the_window(self):
         follower, other = self.followers
@@ -115,15 +115,15 @@ class FaultTests(MembershipScenario):
             self.run_for(0.03 * number)
             self.world.network.reset(follower.member_id, self.leader.member_id)
         self.wait_until(lambda: all(len(outcomes) == 6 for outcomes in bursts), 60)
-        intake = self.node(follower).intake
-        self.assertEqual(0, intake.proposals.window.proposed_bytes)
-        self.assertEqual(0, intake.pending_write_count)
+        writes = self.node(follower).writes
+        self.assertEqual(0, writes.window.proposed_bytes)
+        self.assertEqual(0, writes.pending_count)
 
     def test_bursts_through_all_members_survive_links_that_need_a_minute_for_the_largest_windows(self):
         self.patch(window, "WINDOW_BYTES_MIN", 5000)
         self.world.network.faults, calls = burst.SLOW_LINK, []
         for machine in self.leader, *self.followers:
-            self.node(machine).intake.proposals.window.bytes_max = 200_000
+            self.node(machine).writes.window.bytes_max = 200_000
             calls += [
                 self.caller.ask(machine, PutRequest(key=b"k", value=bytes(2000)), 60.0) for _ in range(40)
             ]
@@ -136,7 +136,7 @@ class FaultTests(MembershipScenario):
         outcomes = self.send_burst(follower)
         self.run_for(14.4)
         self.assertEqual([False] * 6, [isinstance(one, PutResponse) for one in outcomes])
-        self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
+        self.assertEqual(0, self.node(follower).writes.window.proposed_bytes)
 
 
 @quick
@@ -176,4 +176,4 @@ class TinyWindowTests(SynchronousTestCase):
             result = simulation.run(20.0)
             self.assertEqual(([], []), (result.problems, result.violations), f"seed {seed}")
             for machine in simulation.cluster.voters():
-                self.assertEqual(0, machine.process.assembly.member.intake.proposals.window.proposed_bytes)
+                self.assertEqual(0, machine.process.assembly.member.writes.window.proposed_bytes)

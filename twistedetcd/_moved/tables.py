@@ -114,7 +114,7 @@ MOVED_MODULES = {
     "server.membership": "server.coordination.membership",
     "server.peers": "server.messaging.peers",
     "server.proposal_check": "server.consensus.proposal_check",
-    "server.proposals": "server.consensus.proposals",
+    "server.proposals": "server.consensus.writes",
     "server.publishing": "server.coordination.publishing",
     "server.quota": "server.storage.quota",
     "server.raftnode": "server.consensus.raftnode",

@@ -29,6 +29,7 @@ from twistedetcd.pb.responses import response_parser
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Client, Method, Request, ServerCall
+from twistedetcd.server.consensus.readindex import ReadKind
 from twistedetcd.server.member import EtcdServer
 
 _parse_key_value_message = KeyValue.FromString
@@ -322,7 +323,7 @@ class InProcessChannel:
         call = _FastPathCall()
         call.channel = self
         try:
-            member.intake.read(self._complete_fast_path_get, call, key)
+            member.reads.add(ReadKind.RANGE, self._complete_fast_path_get, call, key)
         except EtcdError as error:
             self.deliver_call_result(call, Failure(error))
         self.calls_in_flight[call] = None

@@ -31,7 +31,7 @@ class QuorumConfirmation:
         samples: Sequence[RevisionSample] | None = None
         for _ in range(3):  # The first read may be slow because it waits for a leader, or for catching up.
             sent_at = tracker.read_clocks()
-            await member.intake.wait_for_read_index(for_learners=True)
+            await member.reads.wait_for_read_index(for_learners=True)
             if samples is None and tracker.has_undated_changes:
                 samples = await self._fetch_leader_samples()
                 # After --force-new-cluster, the index can have revisions that were discarded.

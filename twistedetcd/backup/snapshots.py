@@ -187,7 +187,7 @@ class SnapshotScheduler:
         member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
         started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
         timelines = await self._find_timelines_to_compare()
-        await member.intake.wait_for_read_index(for_learners=True)
+        await member.reads.wait_for_read_index(for_learners=True)
         await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()

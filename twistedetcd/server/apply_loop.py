@@ -24,7 +24,7 @@ from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.consensus.catch_up_log import ENTRY_OVERHEAD_BYTES, entries_memory_bytes
-from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
@@ -54,7 +54,7 @@ class ApplyLoop:
 
     Args:
         applied: Index and term of the last entry that the backend has applied.
-        failed: Called when an entry cannot be applied; the member must stop.
+        on_fatal_error: Called when an entry cannot be applied; the member must stop.
         must_hold: Given the applied index, returns whether further entries must wait in the backlog.
 
     Attributes:
@@ -72,23 +72,23 @@ class ApplyLoop:
     def __init__(
         self,
         clock: IReactorTime,
-        proposals: Proposals,
+        writes: Writes,
         applier: IApplier,
         applied: tuple[int, int],
-        times: ApplyLatency,
-        failed: Callable[[Failure], None],
+        apply_latency: ApplyLatency,
+        on_fatal_error: Callable[[Failure], None],
         slow_log: SlowRequestLog,
         must_hold: Callable[[int], bool],
     ) -> None:
         self._must_hold = must_hold
-        self._slow_request_log = slow_log
+        self._slow_log = slow_log
         self._request_durations = slow_log.durations
-        self._proposals = proposals
+        self._writes = writes
         self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
         self.on_batch_applied: list[Callable[[], None]] = []
         self.on_backlog_applied: list[Callable[[int, int], None]] = []
-        self._on_fatal_error = failed
+        self._on_fatal_error = on_fatal_error
         self._applier = applier
         self._scheduler = Scheduler(clock)
         self._unapplied_entries: deque[Entry] = deque()
@@ -100,7 +100,7 @@ class ApplyLoop:
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
         self._stopped = False
         self.index, self.term = applied
-        self.apply_latency = times
+        self.apply_latency = apply_latency
         self.revoking_lease_id: int | None = None
         """The lease whose keys the current multi-turn entry is deleting, if any."""
 
@@ -129,7 +129,7 @@ class ApplyLoop:
         """Resume applying after the last entry of an installed snapshot."""
         self._is_paused_for_snapshot = False
         self.index, self.term = index, term
-        self._proposals.applied_term = term
+        self._writes.on_term_applied(term)
         self._apply_backlog()
 
     def apply(self, entries: Sequence[Entry]) -> int:
@@ -164,12 +164,12 @@ class ApplyLoop:
             raise InvariantError(f"entry {entry.index} is out of order: the last applied is {self.index}")
 
     def _apply_entries(self, entries: Iterator[Entry]) -> None:
-        take = self._proposals.take
+        take = self._writes.take
         applier = self._applier
         times = self.apply_latency
         since, kind, count = times.now(), "", 0  # the current run of entries of one kind
         slow_threshold, slow_requests = (
-            self._slow_request_log.slow_deadline_cutoff(since),
+            self._slow_log.slow_deadline_cutoff(since),
             list[tuple[float, Any, object]](),
         )
         deadlines_by_kind: dict[str, list[float]] = {}  # of the requests that have received their outcome
@@ -177,7 +177,7 @@ class ApplyLoop:
         for entry in entries:
             data = entry.data
             if entry.type or not data:
-                self._proposals.applied_term = entry.term
+                self._writes.on_term_applied(entry.term)
                 for apply_raft_entry in self.on_raft_entry:
                     apply_raft_entry(entry)
                 if entry.index > self.index:
@@ -185,12 +185,12 @@ class ApplyLoop:
                 continue
             if entry.index <= self.index:
                 continue  # replayed from the WAL after a restart, but the backend already has its effects
-            proposal = take(data)
-            if proposal is None:
+            write = take(data)
+            if write is None:
                 request, waiter, deadline = _decode_request(entry), None, inf
             else:
-                proposed, request, waiter, deadline, _ = proposal
-                if proposed != data:  # the log decides, not a request that merely has the same id
+                request, waiter, deadline = write.request, write.waiter, write.deadline
+                if write.data != data:  # the log decides, not a request that merely has the same id
                     request = _decode_request(entry)
             if deadline < slow_threshold:
                 slow_requests.append((deadline, request.message, waiter))
@@ -233,7 +233,7 @@ class ApplyLoop:
         for kind, deadlines in deadlines_by_kind.items():
             self._request_durations.record(kind, True, deadlines, since)
         if slow_requests:
-            self._slow_request_log.report(times.now(), slow_requests)
+            self._slow_log.report(times.now(), slow_requests)
         for batch_applied in self.on_batch_applied:
             batch_applied()
 
@@ -276,7 +276,7 @@ class ApplyLoop:
         slow = self._multi_turn_entry
         request = _decode_request(slow.entry).message
         self.apply_latency.add(slow.kind, slow.started_at, 1, request=request)
-        self._slow_request_log.report(self.apply_latency.now(), [(slow.deadline, request, slow.waiter)])
+        self._slow_log.report(self.apply_latency.now(), [(slow.deadline, request, slow.waiter)])
         self._record_duration(slow, succeeded=True)
         self.index, self.term = slow.entry.index, slow.entry.term
         if slow.waiter is not None:

@@ -29,7 +29,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
-from twistedetcd.server.consensus.intake import RequestIntake
+from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
@@ -65,7 +65,7 @@ class CorruptionChecker:
         self,
         clock: IReactorTime,
         store: CheckedStore,
-        intake: RequestIntake,
+        reads: ReadIndex,
         peers: Peers,
         others: Callable[[], Iterable[int]],
         alarm: Callable[[int, int], None],
@@ -73,7 +73,7 @@ class CorruptionChecker:
         self._clock = clock
         self._local_id = peers.member_id
         self._store = store
-        self._intake = intake
+        self._reads = reads
         self._peers = peers
         self._get_peer_ids = others
         self._raise_corrupt_alarm = alarm
@@ -196,7 +196,7 @@ class CorruptionChecker:
         return Deferred.fromCoroutine(self._build_hash_response(kind, decode_uint64(body)))
 
     async def _build_hash_response(self, kind: str, revision: int) -> bytes:
-        await self._intake.wait_for_read_index(for_learners=True)
+        await self._reads.wait_for_read_index(for_learners=True)
         found = await self._hash_store(revision)
         return HashKVResponse(
             hash=found.hash if kind == ETCD_HASH_KV_RPC else found.hash_of_older_releases,

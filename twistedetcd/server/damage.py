@@ -130,7 +130,7 @@ class DamageHandler:
         if not self._is_self_managing:
             return
         try:  # The member list must be current.
-            await self._node.intake.wait_for_read_index(for_learners=True)
+            await self._node.reads.wait_for_read_index(for_learners=True)
         except EtcdError:
             self._obstacle = "the cluster has a quorum"
             return

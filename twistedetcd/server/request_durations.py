@@ -9,7 +9,6 @@ from typing import TypeAlias
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.apply.txn import Transaction
 from twistedetcd.util.statistics import Histogram
 
 RANGE = "range"
@@ -17,11 +16,6 @@ READ_ONLY_TXN = "readonly_txn"
 
 ReadOutcome: TypeAlias = "bool | Deferred[bool]"
 """Whether a read succeeded, or a Deferred of that if the read takes more than one reactor turn."""
-
-
-def read_kind(request_type: type) -> str:
-    """Return the kind of a client's read, given the type of its request."""
-    return READ_ONLY_TXN if request_type is Transaction else RANGE
 
 
 class RequestDurations:

@@ -127,7 +127,11 @@ class SlowRequestLog:
     def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:
         """Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``."""
         since = self.slow_deadline_cutoff(now)
-        slow_requests = [one for one in requests if one[0] < since and _is_from_client(one[1])]
+        slow_requests = [
+            (deadline, request, call)
+            for deadline, request, call in requests
+            if deadline < since and _is_from_client(request)
+        ]
         try:
             if slow_requests:
                 remotes = Counter(filter(None, (client_address(call) for _, _, call in slow_requests)))

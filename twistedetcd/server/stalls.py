@@ -125,7 +125,7 @@ class StallMonitor:
             tuple(name for name, ticks in delays.items() if ticks >= self._stall_threshold_ticks)
         )
         is_full = self._is_raft_backlog_full()
-        node.intake.is_log_full = is_full or self._defragmentation.is_outrun
+        node.set_log_full(is_full or self._defragmentation.is_outrun)
         is_blocked = is_full or (BACKEND_STALL in self.stalled_resources and self._apply_loop.is_blocked)
         self._follower_lag_counter.observe(True if is_blocked and not node.is_leader else None)
         if WAL_STALL in self.stalled_resources:

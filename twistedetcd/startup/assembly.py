@@ -55,12 +55,15 @@ from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
+from twistedetcd.server.consensus.conf_changes import ConfChangeQueue
+from twistedetcd.server.consensus.deadline import BatchDeadline
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.lag import is_catching_up, is_follower_behind
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
-from twistedetcd.server.consensus.proposals import Proposals
-from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
+from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode, RaftRequests
 from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.consensus.space_gate import SpaceGate
+from twistedetcd.server.consensus.writes import WriteConditions, Writes
 from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.records import PeerRecords
@@ -182,17 +185,21 @@ class MemberAssembly:
         slow_log = SlowRequestLog(
             config.request_timeout_seconds, config.warning_unary_request_duration_seconds
         )
-        proposals = coordination.build_proposals(slow_log)
-        apply_loop = self._build_apply_loop(proposals, state, slow_log, raft, quota, compactions)
+        # The apply loop ends the writes, and they wait for its backlog. No write arrives before both exist.
+        space = SpaceGate(quota, lambda: is_catching_up(raft, apply_loop.index, apply_loop.term))
+        requests = self._build_requests(
+            raft, coordination, space, slow_log, lambda: apply_loop.is_backlog_full
+        )
+        apply_loop: ApplyLoop = self._build_apply_loop(
+            requests.writes, state, slow_log, raft, quota, compactions
+        )
         committer = self._build_backend_committer(apply_loop, role, activity, quota)
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
-        conditions = self._build_admission_conditions(quota, raft, coordination, apply_loop)
-        intake = self._build_request_intake(raft, proposals, conditions, slow_log)
         self.log_trimmer = trimmer = coordination.build_log_trimmer(log)
         outgoing = coordination.build_senders(
             apply_loop, trimmer, storage.snapshot_transfer, self.turn, local.origins
         )
-        node = self._build_raft_node(raft, intake, apply_loop, trimmer, outgoing)
+        node = self._build_raft_node(raft, requests, apply_loop, trimmer, outgoing)
         records = local.build_peer_records(node, self.raft_log.last_index())
         clustering = coordination.build_clustering(
             node,
@@ -206,7 +213,8 @@ class MemberAssembly:
             ),
         )
         consensus = ConsensusComponents(
-            intake=intake,
+            intake=requests.intake,
+            space=space,
             node=node,
             apply_loop=apply_loop,
             snapshots=self._build_snapshot_manager(node, role, storage),
@@ -295,7 +303,7 @@ class MemberAssembly:
 
     def _build_apply_loop(
         self,
-        proposals: Proposals,
+        writes: Writes,
         state: MemberState,
         slow_log: SlowRequestLog,
         raft: RawNode,
@@ -314,7 +322,7 @@ class MemberAssembly:
         clock, mark = self._host_environment.clock, self.disk.consistent_index
         times = ApplyLatency(clock.seconds, self._config.warning_apply_duration_seconds)
         return ApplyLoop(
-            clock, proposals, chain, (mark.index, mark.term), times, self._failure_signal, slow_log, must_hold
+            clock, writes, chain, (mark.index, mark.term), times, self._failure_signal, slow_log, must_hold
         )
 
     def _build_backend_committer(
@@ -376,7 +384,7 @@ class MemberAssembly:
     def _build_raft_node(
         self,
         raft: RawNode,
-        intake: RequestIntake,
+        requests: RaftRequests,
         apply_loop: ApplyLoop,
         trimmer: LogTrimmer,
         peers: RaftNodePeers,
@@ -389,36 +397,46 @@ class MemberAssembly:
             log=RaftLog(self.raft_log, disk.wal, trimmer, applied),
             tick_seconds=config.tick_seconds,
             apply=apply_loop.apply,
-            failed=self._failure_signal,
-            intake=intake,
+            on_fatal_error=self._failure_signal,
+            requests=requests,
             peers=peers,
         )
         self.turn.before_writing(node.flush)
         return node
 
-    def _build_admission_conditions(
-        self, quota: Quota, raft: RawNode, coordination: CoordinationAssembly, apply_loop: ApplyLoop
-    ) -> AdmissionConditions:
-        now, timeout_seconds = self._host_environment.clock.seconds, self._config.request_timeout_seconds
-        pending, role = self.disk.pending, coordination.role
-        return AdmissionConditions(
-            quota=quota,
-            auth=self.disk.state.auth,
+    def _build_requests(
+        self,
+        raft: RawNode,
+        coordination: CoordinationAssembly,
+        space: SpaceGate,
+        slow_log: SlowRequestLog,
+        is_backlog_full: Callable[[], bool],
+    ) -> RaftRequests:
+        host, role = self._host_environment, coordination.role
+        pending, auth = self.disk.pending, self.disk.state.auth
+        deadline = BatchDeadline(host.clock.seconds, self._config.request_timeout_seconds, self.turn.wake)
+        write_conditions = WriteConditions(
+            auth=auth,
+            space=space,
+            etcd_guard=coordination.go_etcd_guard,
+            is_leader_lost=coordination.leader_connection.is_lost,
+            is_overloaded=lambda: pending.is_full or is_backlog_full(),
+        )
+        admission = AdmissionConditions(
+            space=space,
+            auth=auth,
             overload_rejections=self._refused_request_counts,
             is_learner=lambda: role.is_learner,
-            is_overloaded=lambda: pending.is_full or apply_loop.is_backlog_full,
-            is_leader_lost=coordination.leader_connection.is_lost,
-            is_catching_up=lambda: is_catching_up(raft, apply_loop.index, apply_loop.term),
-            deadline=lambda: now() + timeout_seconds,
         )
-
-    def _build_request_intake(
-        self, raft: RawNode, proposals: Proposals, conditions: AdmissionConditions, slow_log: SlowRequestLog
-    ) -> RequestIntake:
+        writes = Writes(raft, write_conditions, deadline, slow_log)
         # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
-        first_id = (raft.id & 0xFFFF) << 48 | self._host_environment.randrange(INITIAL_REQUEST_ID_BOUND)
-        reads = ReadIndex(first_id, raft.read_index, self._host_environment.clock.seconds, slow_log)
-        return RequestIntake(proposals, reads, RequestEncoder(first_id), conditions, self.turn.wake)
+        first_id = (raft.id & 0xFFFF) << 48 | host.randrange(INITIAL_REQUEST_ID_BOUND)
+        return RaftRequests(
+            intake=RequestIntake(writes, RequestEncoder(first_id), admission, deadline),
+            writes=writes,
+            reads=ReadIndex(first_id, raft.read_index, admission.is_learner, deadline, slow_log),
+            conf_changes=ConfChangeQueue(raft, lambda: writes.applied_term, self.turn.wake),
+        )
 
     def _build_applier_chain(
         self, state: MemberState, quota: Quota, compactions: CompactionQueue
@@ -481,6 +499,7 @@ class MemberAssembly:
         context = LeaseDependencies(
             consensus.node.raft,
             intake,
+            consensus.node.reads,
             consensus.apply_loop,
             clustering,
             storage.slow_read_scheduler,
@@ -609,7 +628,7 @@ class MemberAssembly:
         corruption = CorruptionChecker(
             self._host_environment.clock,
             store,
-            consensus.intake,
+            consensus.node.reads,
             clustering.peers,
             clustering.peer_ids,
             alarm_controller.activate,

@@ -27,7 +27,6 @@ from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import EXPLICIT_ENTRIES_BYTES_MAX, LogTail, LogTrimmer
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
-from twistedetcd.server.consensus.proposals import Proposal, Proposals
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_activation import ApplierActivation
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
@@ -55,7 +54,6 @@ from twistedetcd.server.messaging.rpc import RPCDispatcher
 from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.refusals import OverloadRejections
-from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.startup.host import HostEnvironment
@@ -134,7 +132,7 @@ class CoordinationAssembly:
             host.clock, cluster, raft.id, peers, self._load_saved_capabilities()
         )
         cluster.on_attributes_published.append(self._capabilities.poll_stale_capabilities)
-        self._go_etcd_guard = GoEtcdGuard(cluster, peers, self._capabilities)
+        self.go_etcd_guard = GoEtcdGuard(cluster, peers, self._capabilities)
         self.leader_connection = LeaderConnection(raft, peers.is_connected, lambda: role.configuration.voters)
         # A member whose link is faster than the writes is never more than one store behind after a snapshot.
         quota_bytes = config.quota_backend_bytes if config.quota_backend_bytes > 0 else DEFAULT_QUOTA_BYTES
@@ -155,17 +153,6 @@ class CoordinationAssembly:
             self._raft, log, self._log_holds, LogTail(config.snapshot_catchup_entries, bytes_max)
         )
 
-    def build_proposals(self, slow_log: SlowRequestLog) -> Proposals:
-        """Build the registry of the write requests in flight."""
-        clock = self._host_environment.clock
-
-        def record_failure(failed: Proposal) -> None:
-            slow_log.durations.record(failed.request.kind, False, [failed.deadline], clock.seconds())
-
-        proposals = Proposals(self._raft, self._go_etcd_guard, record_failure)
-        self._peers.rpc.handlers[PROPOSAL_REJECTED_RPC] = partial(handle_rejection_rpc, proposals)
-        return proposals
-
     def build_senders(
         self,
         apply_loop: ApplyLoop,
@@ -176,7 +163,7 @@ class CoordinationAssembly:
     ) -> RaftNodePeers:
         """Build what the raft node sends through."""
         host = self._host_environment
-        guard = GoEtcdReplicationGuard(self._go_etcd_guard, self._capabilities, apply_loop, trimmer)
+        guard = GoEtcdReplicationGuard(self.go_etcd_guard, self._capabilities, apply_loop, trimmer)
         snapshots = SnapshotSender(
             host.clock, host.transport, self._peers, self._raft, snapshot_transfer, self._log_holds, turn.wake
         )
@@ -188,7 +175,8 @@ class CoordinationAssembly:
     def build_clustering(self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember) -> Clustering:
         """Build the components that act on the raft node, and subscribe them to it."""
         clock, cluster, peers, intake = self._host_environment.clock, self._cluster, self._peers, node.intake
-        guard = self._go_etcd_guard
+        guard = self.go_etcd_guard
+        peers.rpc.handlers[PROPOSAL_REJECTED_RPC] = partial(handle_rejection_rpc, node.writes)
         versions = self._build_version_monitor(node)
         appliers = ApplierNegotiation(
             clock, cluster, node.raft.id, local.appliers, peers, intake.propose_as_leader, guard.may_be_etcd
@@ -231,7 +219,7 @@ class CoordinationAssembly:
             ),
             attribute_publisher=AttributePublisher(clock, local.identity, cluster, intake.propose_internal),
             leadership_transfer=LeadershipTransfer(
-                clock, cluster, node.raft.id, survey.choose_for_shutdown, intake.schedule_raft_flush
+                clock, cluster, node.raft.id, survey.choose_for_shutdown, local.turn.wake
             ),
             survey=survey,
             election_tick_advancer=self._build_election_tick_advancer(node),
@@ -267,7 +255,7 @@ class CoordinationAssembly:
             cluster=cluster,
             peers=self._peers,
             node=node,
-            guard=self._go_etcd_guard,
+            guard=self.go_etcd_guard,
             records=local.records,
             snapshot_transfer=outgoing.snapshot_transfer,
             snapshot_sender=outgoing.snapshot_sender,

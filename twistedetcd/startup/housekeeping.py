@@ -67,7 +67,7 @@ class Housekeeping:
             state.pending, storage.quota, self._clustering.peers, revision_of_age, keep_seconds
         )
         conditions = NoSpaceConditions(
-            will_shrink=lambda: intake.is_catching_up() or state.store.is_freeing_space,
+            will_shrink=lambda: consensus.space.is_catching_up() or state.store.is_freeing_space,
             auto_disarm=lambda: (
                 config.quota_auto_disarm or (config.disarms_nospace and not self._is_beside_etcd())
             ),
@@ -100,7 +100,7 @@ class Housekeeping:
                 self._is_beside_etcd,
             )
             self._space_manager = SpaceManager(clock, state, storage, consensus, tools)
-            storage.quota.on_space_changed.append(intake.admit_waiting_writes)
+            storage.quota.on_space_changed.append(consensus.node.writes.admit_waiting)
             self.periodic_tasks.append(self._space_manager)
 
     def _is_beside_etcd(self) -> bool:

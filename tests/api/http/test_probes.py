@@ -153,7 +153,7 @@ class FailingProbeTests(ProbeCase):
 
     def test_readyz_fails_if_the_member_turns_out_to_be_a_learner_while_it_catches_up(self) -> None:
         caught_up: Deferred[None] = Deferred()
-        self.patch(self.running.node.intake, "wait_for_read_index", lambda for_learners: caught_up)
+        self.patch(self.running.node.reads, "wait_for_read_index", lambda for_learners: caught_up)
         waiting = self.send("/readyz")
         self.become_learner()
         caught_up.callback(None)
@@ -162,7 +162,7 @@ class FailingProbeTests(ProbeCase):
 
     def test_readyz_fails_when_the_linearizable_read_times_out(self) -> None:
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
-        self.patch(self.running.node.read_index_tracker, "_request_read_index", lambda context: None)
+        self.patch(self.running.node.reads, "_request_read_index", lambda context: None)
         waiting = self.send("/readyz")
         self.running.pump(6.9)
         self.assertEqual(b"", waiting.value())

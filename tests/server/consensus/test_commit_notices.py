@@ -9,12 +9,13 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake, raft_log
+from tests.server.harness import HeldWAL, idle_requests, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.consensus.writes import Write
 
 ONE, TWO, THREE = 1, 2, 3
 
@@ -40,7 +41,7 @@ class CommitNoticeTests(SynchronousTestCase):
             0.1,
             self.apply,
             self.failures.append,
-            idle_intake(self.raft),
+            idle_requests(self.raft),
             peers,
         )
         self.node.start()
@@ -72,7 +73,7 @@ class CommitNoticeTests(SynchronousTestCase):
 
     def put(self, count: int = 1) -> None:
         for number in range(count):
-            self.node.intake.proposals.add(b"put %d" % number, None, None, 0.0)
+            self.node.writes.add_queued(Write(b"put %d" % number, None, None, 0.0))
         self.node.flush()
 
     def test_leader_sends_appends_before_its_own_save_completes(self) -> None:

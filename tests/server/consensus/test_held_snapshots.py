@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake, raft_log
+from tests.server.harness import HeldWAL, idle_requests, raft_log
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
@@ -48,7 +48,7 @@ class HeldSnapshotTests(SynchronousTestCase):
             0.1,
             self.apply,
             self.fail,
-            idle_intake(self.raft),
+            idle_requests(self.raft),
             peers,
         )
         self.node.applied_index = self.node._last_index_sent_to_apply = 1

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake, raft_log
+from tests.server.harness import HeldWAL, idle_requests, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -35,7 +35,7 @@ class TickTests(SynchronousTestCase):
             TICK_SECONDS,
             lambda _: 0,
             self.fail,
-            idle_intake(raft),
+            idle_requests(raft),
             SimpleNamespace(is_sending_snapshot=False),
         )
         ticks: list[float] = []

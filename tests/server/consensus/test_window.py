@@ -30,8 +30,8 @@ class WindowCase(SynchronousTestCase):
         self.running = MemberHarness()
         self.running.start()
         self.running.pump(3)
-        self.intake = self.running.member.intake
-        self.window = self.intake.proposals.window
+        self.writes = self.running.member.writes
+        self.window = self.writes.window
         self.window.bytes_max = 50_000
         self.running.wal.holding = True
         self.completed = []
@@ -60,7 +60,7 @@ class WindowCase(SynchronousTestCase):
         return channel
 
     def proposed(self):
-        return [proposal.waiter for proposal in self.intake.proposals]
+        return [write.waiter for write in self.writes.past_window()]
 
     def finish(self):
         self.running.wal.holding = False
@@ -75,7 +75,7 @@ class TurnTests(WindowCase):
     def test_writes_beyond_the_window_wait_and_follow_without_a_timer(self):
         writes = self.burst(9)
         self.assertEqual(writes[:2], self.proposed())
-        self.assertEqual(9, self.intake.pending_write_count)
+        self.assertEqual(9, self.writes.pending_count)
         self.finish()
         self.assertEqual(writes, self.completed)
         self.assert_succeeded(writes)

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake, raft_log
+from tests.server.harness import HeldWAL, idle_requests, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -86,7 +86,7 @@ class ElectionTests(SynchronousTestCase):
             TICK_SECONDS,
             lambda _: 0,
             self.fail,
-            idle_intake(raft),
+            idle_requests(raft),
             peers,
         )
         node.start()

@@ -5,10 +5,13 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.apply.request import PUT, RequestEncoder
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import BadLeaderTransfereeError, NotLeaderError, TransferTooSlowError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
+from twistedetcd.raft.types import Entry, Message, MessageType
+from twistedetcd.server.consensus.transfer_tracking import TransferTracker
 from twistedetcd.server.coordination.successor import Candidate, Departure, Reason, choose_successor
 from twistedetcd.server.coordination.transfer import POST_TRANSFER_LINGER_SECONDS, LeadershipTransfer
 
@@ -21,6 +24,7 @@ class FakeRaftNode:
     def __init__(self) -> None:
         self.is_leader = True
         self.transferees: list[int] = []
+        self.transfers = TransferTracker(lambda term: None)
 
     def transfer_leader(self, to: int) -> None:
         self.transferees.append(to)
@@ -91,7 +95,8 @@ class TransferTests(SynchronousTestCase):
 
     def test_former_leader_waits_for_forwarded_writes_for_at_most_one_more_timeout(self) -> None:
         transferred = self.transfer.transfer_before_stop(self.node, 1.0)
-        self.node.uncommitted_peer_request_ids.add(b"lost")
+        lost = Entry(0, 0, RequestEncoder(1).encode(PUT, b""))
+        self.node.transfers.observe(Message(MessageType.PROP, entries=[lost]))
         self.node.is_leader = False
         self.transfer.on_leader_changed(3)
         self.clock.pump([0.1] * 9)

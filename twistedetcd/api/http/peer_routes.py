@@ -143,7 +143,7 @@ class _MemberPromotePage(_PeerRPCPage):
         if not re.fullmatch(b"[0-9]{1,20}", member_id) or int(member_id) >> 64:
             raise errors.MemberNotFoundError
         token = request.getHeader(b"Authorization")
-        await self._member.intake.wait_for_read_index()
+        await self._member.reads.wait_for_read_index()
         if self._member.auth.enabled:
             caller = self._token_provider.caller(token.decode("latin-1")) if token else ANONYMOUS
             if caller is None:

@@ -47,7 +47,7 @@ def _check_serializable_read(member: EtcdServer) -> str:
 def _check_linearizable_read(member: EtcdServer) -> str | Deferred[str]:
     if member.stall_monitor.stalled_resources:
         return "storage is stalled"  # the read could outlast the prober's patience
-    caught_up = member.intake.wait_for_read_index(for_learners=True)
+    caught_up = member.reads.wait_for_read_index(for_learners=True)
     return caught_up.addCallbacks(lambda _: "", _etcd_error_message)
 
 

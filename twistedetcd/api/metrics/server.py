@@ -85,18 +85,14 @@ def _raft_metrics(member: EtcdServer) -> Iterator[Metric]:
     )
     yield gauge("etcd_server_proposals_committed_total", "Raft commit index.", raft.hard_state.commit)
     yield gauge("etcd_server_proposals_applied_total", "Last applied Raft index.", member.applied_index)
-    yield gauge("etcd_server_proposals_pending", "Proposals in flight.", member.intake.pending_write_count)
+    yield gauge("etcd_server_proposals_pending", "Proposals in flight.", member.writes.pending_count)
     yield counter(
         "etcd_server_proposals_failed_total",
         "Proposals that timed out.",
-        member.intake.proposals.failed_count,
+        member.writes.failed_count,
     )
-    yield counter(
-        "etcd_server_read_indexes_failed_total", "ReadIndex timeouts.", node.read_index_tracker.failed_count
-    )
-    yield counter(
-        "etcd_server_slow_read_indexes_total", "ReadIndex retries.", node.read_index_tracker.retry_count
-    )
+    yield counter("etcd_server_read_indexes_failed_total", "ReadIndex timeouts.", node.reads.failed_count)
+    yield counter("etcd_server_slow_read_indexes_total", "ReadIndex retries.", node.reads.retry_count)
     membership = member.clustering.membership
     yield counter("etcd_server_learner_promote_successes", "Learners promoted.", membership.promotion_count)
     yield counters(
@@ -129,7 +125,7 @@ def _request_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield histograms(
         "etcd_server_range_duration_seconds",
         "Time to execute a linearizable read, averaged per batch.",
-        [({"success": "true"}, member.node.read_index_tracker.latency_histogram)],
+        [({"success": "true"}, member.node.reads.latency_histogram)],
     )
 
 

@@ -106,7 +106,7 @@ class AuthAPI:
         )
 
     async def _verify_password_and_log_in(self, call: ServerCall, name: str, password: str) -> bytes:
-        await self._member.intake.wait_for_read_index()
+        await self._member.reads.wait_for_read_index()
         while True:
             if not self._auth_store.enabled:
                 raise AuthNotEnabledError
@@ -172,7 +172,7 @@ class AuthAPI:
         """
         if call.done:
             raise CancelledError
-        await self._member.intake.wait_for_read_index()
+        await self._member.reads.wait_for_read_index()
         permissions = (
             self._auth_store.role(request.name).keyPermission
             if request.name in self._auth_store.roles()
@@ -227,7 +227,7 @@ class AuthAPI:
 
         async def read_when_caught_up(call: ServerCall, request: Any) -> bytes:
             member = self._member
-            await member.intake.wait_for_read_index()
+            await member.reads.wait_for_read_index()
             if self._auth_store.enabled and not is_public():
                 check(self._authorizer.identity.caller(call), request)
             header = member.header.field(member.store.revision, member.applied_term)

@@ -36,6 +36,7 @@ from twistedetcd.interfaces import ITransaction, Work
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, ServerCall
+from twistedetcd.server.consensus.readindex import ReadKind
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.request_durations import RANGE, READ_ONLY_TXN, ReadOutcome
 from twistedetcd.server.wait import CallbackWaiter
@@ -56,6 +57,7 @@ class KV:
         self._authorizer = access
         self._auth_store = access.auth
         self._intake = member.intake
+        self._reads = member.reads
         self._store = member.store
         self._header_encoder = member.header
         self._apply_loop = member.apply_loop
@@ -99,7 +101,7 @@ class KV:
                 check_call_metadata(self._member, call.request.terms)
             # Most ranges are a linearizable get of one key: nothing but field 1, up to 127 bytes long.
             if len(raw) > 2 and raw[0] == _RANGE_KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
-                self._intake.read(self._get_single_key, call, raw[2:])
+                self._reads.add(ReadKind.RANGE, self._get_single_key, call, raw[2:])
                 return
             if (
                 len(raw) > 4
@@ -114,7 +116,7 @@ class KV:
             request = _parse_range_request(raw)
             check_range(request)
             if not request.serializable:
-                self._intake.read(self._serve_range, call, request)
+                self._reads.add(ReadKind.RANGE, self._serve_range, call, request)
             elif self._auth_store.enabled:
                 self._admit_serializable_read(
                     RANGE,
@@ -250,7 +252,9 @@ class KV:
     ) -> None:
         check = check or partial(self._authorizer.permissions.check_txn, transaction=transaction)
         if not txn.is_serializable(transaction):
-            self._intake.read(partial(self._serve_read_only_txn, check), call, transaction)
+            self._reads.add(
+                ReadKind.READ_ONLY_TXN, partial(self._serve_read_only_txn, check), call, transaction
+            )
         elif self._auth_store.enabled:
             self._admit_serializable_read(
                 READ_ONLY_TXN,

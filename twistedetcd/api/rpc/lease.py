@@ -114,7 +114,7 @@ class LeaseAPI:
         except DecodeError as error:
             raise BadAnswerError from error
         if self._authorizer.auth.enabled and parsed.keys:
-            await self._member.intake.wait_for_read_index()
+            await self._member.reads.wait_for_read_index()
             self._authorizer.check(
                 call, lambda caller: self._authorizer.permissions.check_keys(caller, parsed.keys, READ)
             )

@@ -25,7 +25,8 @@ from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyE
 from twistedetcd.interfaces import Work
 from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.grpc.calls import ServerCall
-from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS
+from twistedetcd.server.consensus.readindex import ReadKind
+from twistedetcd.server.consensus.writes import OVERLOAD_EXEMPT_KINDS
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import ClientWaiter, cancellation_error
 from twistedetcd.util.work import SliceBudget
@@ -84,7 +85,9 @@ class Access:
         """
         try:
             self._member.require_leader()
-            self._member.intake.read(self._retry_permission_check, pending, None, for_learners=True)
+            self._member.reads.add(
+                ReadKind.CATCH_UP, self._retry_permission_check, pending, None, for_learners=True
+            )
         except EtcdError as error:
             pending.refused(error)
 
@@ -130,7 +133,7 @@ class Access:
         Raises:
             EtcdError: The caller is refused, or the member cannot catch up.
         """
-        caught_up = self._member.intake.wait_for_read_index()
+        caught_up = self._member.reads.wait_for_read_index()
         return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
 
     def propose(

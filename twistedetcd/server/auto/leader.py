@@ -93,7 +93,7 @@ class LeaderContext:
             raise MustWait("another membership change is in progress")
         self._is_changing = True
         try:
-            await self.node.intake.wait_for_read_index()
+            await self.node.reads.wait_for_read_index()
             self.require_leadership()
             yield
         finally:

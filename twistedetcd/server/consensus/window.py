@@ -19,11 +19,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from twistedetcd.apply.request import AUTH_CHANGE_KINDS, Request
-from twistedetcd.auth.caller import Caller
+from twistedetcd.apply.request import AUTH_CHANGE_KINDS
 from twistedetcd.server.wait import ClientWaiter
+
+if TYPE_CHECKING:
+    from twistedetcd.server.consensus.writes import Write
 
 WINDOW_BYTES = 12 * 1024 * 1024
 """A write through a follower takes two round trips, so at 50 ms this allows 125 MB/s."""
@@ -40,39 +42,48 @@ WAITING_WRITE_OVERHEAD_BYTES = 4096
 """What a waiting write counts beside its data, for its call and its parsed request."""
 
 
-class WaitingWrite(NamedTuple):
-    """A write that waits for its turn."""
-
-    data: bytes
-    request: Request
-    waiter: ClientWaiter | None
-    deadline: float
-    lane: Lane
-    caller: Caller | None
-    """Its user; ``None`` if it is anonymous, or if its credentials were already stale on arrival."""
-
-    def is_cancelled(self) -> bool:
-        """Return whether its caller has cancelled it."""
-        return self.waiter is not None and self.waiter.done
+class _ByteCounts(NamedTuple):
+    waiting_bytes: int
+    applied_bytes: int
 
 
-class Lane:
+class WindowLane:
     """
     One class of writes, which has a window of its own.
 
     Attributes:
-        proposed_bytes: The size of its proposed and unanswered writes. `Proposals` updates it directly, to
-            save two calls per write.
-        turns: The waiting writes of each connection whose first one belongs to this lane.
+        proposed_bytes: The size of its proposed and unanswered writes.
     """
 
     def __init__(self) -> None:
         self.proposed_bytes = 0
-        self.turns: deque[deque[WaitingWrite]] = deque()
+        self._turns: deque[deque[Write]] = deque()
+        """The waiting writes of each connection whose first one belongs to this lane."""
 
-    def next_write(self) -> WaitingWrite | None:
+    def count(self, size: int) -> None:
+        """Count a write that is proposed."""
+        self.proposed_bytes += size
+
+    def release(self, size: int) -> None:
+        """Stop counting a write."""
+        self.proposed_bytes -= size
+
+    def next_write(self) -> Write | None:
         """Return the first write of the connection whose turn it is."""
-        return self.turns[0][0] if self.turns else None
+        return self._turns[0][0] if self._turns else None
+
+    def add_turn(self, writes: deque[Write]) -> None:
+        """Give a connection's waiting writes the last turn."""
+        self._turns.append(writes)
+
+    def take_turn(self) -> deque[Write]:
+        """Remove and return the waiting writes of the connection whose turn it is."""
+        return self._turns.popleft()
+
+    def take_all_turns(self) -> deque[deque[Write]]:
+        """Remove and return the waiting writes of all connections, in the order of their turns."""
+        turns, self._turns = self._turns, deque()
+        return turns
 
     def fits(self, size: int, limit_bytes: int) -> bool:
         """Return whether a window of ``limit_bytes`` has space for a write."""
@@ -88,21 +99,21 @@ class WriteWindow:
         large: The lane of the larger ones.
         auth_changes: The lane of the changes of users or roles, whatever their size.
         limit_bytes: The present size of the window of each lane.
-        applied_bytes: The total size of the member's own writes that were applied. `Proposals` updates it.
+        applied_bytes: The total size of the member's own writes that were applied.
         waiting_count: How many writes wait.
     """
 
     def __init__(self) -> None:
         self.bytes_max = WINDOW_BYTES
-        self.small = Lane()
-        self.large = Lane()
-        self.auth_changes = Lane()
+        self.small = WindowLane()
+        self.large = WindowLane()
+        self.auth_changes = WindowLane()
         self._lanes = self.small, self.large, self.auth_changes
         self.applied_bytes = self._applied_bytes_at_resize = 0
         self.waiting_count = self._waiting_bytes = 0
-        self._bytes_when_full: tuple[int, int] | None = None
+        self._bytes_when_full: _ByteCounts | None = None
         """The waiting and the applied bytes when `check_waiting_limit` first saw that limit reached."""
-        self._writes_by_connection: dict[Hashable, deque[WaitingWrite]] = {}
+        self._writes_by_connection: dict[Hashable, deque[Write]] = {}
 
     @property
     def proposed_bytes(self) -> int:
@@ -129,7 +140,7 @@ class WriteWindow:
         if self._waiting_bytes < WAITING_BYTES_MAX:
             self._bytes_when_full = None
         elif self._bytes_when_full is None:
-            self._bytes_when_full = self._waiting_bytes, self.applied_bytes
+            self._bytes_when_full = _ByteCounts(self._waiting_bytes, self.applied_bytes)
 
     @property
     def is_full(self) -> bool:
@@ -143,23 +154,29 @@ class WriteWindow:
             waiting_bytes += 2 * self._bytes_max
         return self._waiting_bytes >= waiting_bytes
 
-    def lane_for(self, kind: str, size: int) -> Lane:
+    def lane_for(self, kind: str, size: int) -> WindowLane:
         """Return the lane of a write."""
         if kind in AUTH_CHANGE_KINDS:
             return self.auth_changes
         return self.large if size > SMALL_WRITE_BYTES_MAX else self.small
 
-    def must_wait(self, lane: Lane, size: int, waiter: ClientWaiter | None) -> bool:
-        """Return whether a write that arrives now has to wait for its turn."""
-        return bool(lane.turns) or not self.may_skip_turns(lane, size, waiter)
+    def record_applied(self, lane: WindowLane | None, size: int) -> None:
+        """Record that one of the member's own writes was applied, and release it from its lane, if any."""
+        self.applied_bytes += size
+        if lane is not None:
+            lane.release(size)
 
-    def may_skip_turns(self, lane: Lane, size: int, waiter: ClientWaiter | None) -> bool:
+    def must_wait(self, lane: WindowLane, size: int, waiter: ClientWaiter | None) -> bool:
+        """Return whether a write that arrives now has to wait for its turn."""
+        return lane.next_write() is not None or not self.may_skip_turns(lane, size, waiter)
+
+    def may_skip_turns(self, lane: WindowLane, size: int, waiter: ClientWaiter | None) -> bool:
         """Return whether a write fits, and would overtake no earlier write of its own connection."""
         return lane.fits(size, self.limit_bytes) and _connection_of(waiter) not in self._writes_by_connection
 
-    def add(self, write: WaitingWrite) -> None:
+    def add(self, write: Write) -> None:
         """Let a write wait behind the others of its connection."""
-        connection = _connection_of(write.waiter)
+        connection = _connection_of(write.call)
         writes = self._writes_by_connection.setdefault(connection, deque())
         writes.append(write)
         self.waiting_count += 1
@@ -167,7 +184,7 @@ class WriteWindow:
         if len(writes) == 1:
             self._queue_for_turn(connection)
 
-    def peek(self, *lanes: Lane) -> WaitingWrite | None:
+    def peek(self, *lanes: WindowLane) -> Write | None:
         """Return a write whose turn has come, from the first of ``lanes`` that has one."""
         for lane in lanes:
             write = lane.next_write()
@@ -175,20 +192,20 @@ class WriteWindow:
                 return write
         return None
 
-    def pop(self, write: WaitingWrite) -> None:
+    def pop(self, write: Write) -> None:
         """Remove the write that `peek` has returned, and give the next connection its turn."""
-        write.lane.turns.popleft().popleft()
+        self._lane_of(write).take_turn().popleft()
         self._uncount(write)
-        self._queue_for_turn(_connection_of(write.waiter))
+        self._queue_for_turn(_connection_of(write.call))
 
-    def remove_if(self, is_unwanted: Callable[[WaitingWrite], bool]) -> list[WaitingWrite]:
+    def remove_if(self, is_unwanted: Callable[[Write], bool]) -> list[Write]:
         """Remove and return the waiting writes that match."""
-        removed: list[WaitingWrite] = []
-        connections = [_connection_of(writes[0].waiter) for lane in self._lanes for writes in lane.turns]
-        for lane in self._lanes:
-            lane.turns.clear()
+        removed: list[Write] = []
+        connections = [
+            _connection_of(writes[0].call) for lane in self._lanes for writes in lane.take_all_turns()
+        ]
         for connection in connections:
-            kept: deque[WaitingWrite] = deque()
+            kept: deque[Write] = deque()
             for write in self._writes_by_connection[connection]:
                 (removed if is_unwanted(write) else kept).append(write)
             self._writes_by_connection[connection] = kept
@@ -199,11 +216,14 @@ class WriteWindow:
 
     def _queue_for_turn(self, connection: Hashable) -> None:
         if writes := self._writes_by_connection[connection]:
-            writes[0].lane.turns.append(writes)
+            self._lane_of(writes[0]).add_turn(writes)
         else:
             del self._writes_by_connection[connection]
 
-    def _uncount(self, write: WaitingWrite) -> None:
+    def _lane_of(self, write: Write) -> WindowLane:
+        return self.lane_for(write.request.kind, len(write.data))
+
+    def _uncount(self, write: Write) -> None:
         self.waiting_count -= 1
         self._waiting_bytes -= len(write.data) + WAITING_WRITE_OVERHEAD_BYTES
 

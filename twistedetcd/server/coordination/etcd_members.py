@@ -27,7 +27,7 @@ from twistedetcd.cluster.reconfig import quorum
 from twistedetcd.errors import Code, EtcdError, LearnerNotReadyError, NotCapableError
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChangeType, Entry
-from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.server.coordination.capabilities import Capabilities, has_member_ever_started
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
@@ -184,10 +184,10 @@ class GoEtcdGuard:
         self.update()
 
 
-def handle_rejection_rpc(proposals: Proposals, body: bytes) -> Deferred[bytes]:
+def handle_rejection_rpc(writes: Writes, body: bytes) -> Deferred[bytes]:
     """Fail the forwarded proposal that a `PROPOSAL_REJECTED_RPC` names."""
     error = NotCapableError(body[8:].decode(errors="replace"))
-    proposals.fail_forwarded_proposal(decode_uint64(body[:8]), error)
+    writes.on_rejected_by_leader(decode_uint64(body[:8]), error)
     return succeed(b"")
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
@@ -59,6 +60,11 @@ _CHANGE_TYPE_NAMES: dict[int, str] = {
 """The names of membership changes in etcd's log messages."""
 
 
+class _PendingChange(NamedTuple):
+    deadline: float
+    done: Deferred[None]
+
+
 class Membership:
     """
     Adds, removes, updates and promotes members.
@@ -94,11 +100,12 @@ class Membership:
         self._local_id = node.raft.id
         self._peers = peers
         self._intake = node.intake
+        self._conf_changes = node.conf_changes
         self._is_strict_reconfig_enabled = strict
         self._change_timeout_seconds = timeout_seconds
         self._check_promotion = check_promotion
         self._raft_node = node
-        self._conf_change_waiters: dict[int, tuple[float, Deferred[None]]] = {}
+        self._conf_change_waiters: dict[int, _PendingChange] = {}
         self.promotion_count = 0
         self.promotion_failures: Counter[str] = Counter()
         self.on_applied: list[Callable[[ConfChange], None]] = []
@@ -225,14 +232,15 @@ class Membership:
             return fail(self._peers.rpc.overload_rejections.refuse("membership_changes"))
         change = ConfChange(self._intake.new_request_id(), kind, target_id, context)
         done: Deferred[None] = Deferred()
-        self._conf_change_waiters[change.id] = self._clock.seconds() + self._change_timeout_seconds, done
-        self._intake.proposals.add_conf_change(change)
-        self._intake.schedule_raft_flush()
+        self._conf_change_waiters[change.id] = _PendingChange(
+            self._clock.seconds() + self._change_timeout_seconds, done
+        )
+        self._conf_changes.add(change)
         return done.addErrback(self._withdraw_if_cancelled, change.id)
 
     def _withdraw_if_cancelled(self, failure: Failure, change_id: int) -> Failure:
         if failure.check(CancelledError):
-            self._intake.proposals.cancel_conf_change(change_id)
+            self._conf_changes.cancel(change_id)
         return failure
 
     def expire(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:
@@ -240,7 +248,7 @@ class Membership:
         for change_id, (deadline, done) in list(self._conf_change_waiters.items()):
             if deadline <= now:
                 del self._conf_change_waiters[change_id]
-                self._intake.proposals.withdraw_conf_change(change_id)
+                self._conf_changes.withdraw(change_id)
                 done.errback(error_for_deadline(deadline))
 
     def fail_all(self) -> None:
@@ -263,9 +271,9 @@ class Membership:
             change if rejection is None else change._replace(node_id=NO_MEMBER)
         )
         if rejection is None:
-            if self._intake.proposals.is_holding_conf_changes:
+            if self._conf_changes.is_leader_catching_up:
                 for change_id in self._conf_change_waiters:  # They were checked without this change.
-                    self._intake.proposals.withdraw_conf_change(change_id)
+                    self._conf_changes.withdraw(change_id)
             self._log_membership_change(change, before)
             for applied in self.on_applied:
                 applied(change)
@@ -273,7 +281,7 @@ class Membership:
                 changed()
         waiting = self._conf_change_waiters.pop(change.id, None)
         if waiting is not None:
-            done, result = waiting[1], rejection
+            done, result = waiting.done, rejection
             self._raft_node.call_after_raft_advance(
                 lambda: done.callback(None) if result is None else done.errback(result)
             )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -17,6 +18,12 @@ TRANSFER_RETRY_SECONDS = 0.1
 POST_TRANSFER_LINGER_SECONDS = 0.2
 """How long a former leader keeps forwarding proposals from peers that do not know the new leader yet."""
 _NO_TRANSFEREE = -1
+
+
+class _PendingTransfer(NamedTuple):
+    to: int
+    done: Deferred[None]
+    timer: IDelayedCall
 
 
 class LeadershipTransfer:
@@ -33,15 +40,15 @@ class LeadershipTransfer:
         cluster: Cluster,
         local_id: int,
         choose_for_shutdown: Callable[[], int | None],
-        wake: Callable[[], None],
+        schedule_raft_flush: Callable[[], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
         self._choose_for_shutdown = choose_for_shutdown
-        self._schedule_raft_flush = wake
+        self._schedule_raft_flush = schedule_raft_flush
         self._is_stopped = False
-        self._transfer_waiters: list[tuple[int, Deferred[None], IDelayedCall]] = []
+        self._transfer_waiters: list[_PendingTransfer] = []
 
     def move_leader(self, node: RaftNode, to: int, timeout_seconds: float) -> Deferred[None]:
         """
@@ -67,7 +74,7 @@ class LeadershipTransfer:
     def _wait_until_member_leads(self, to: int, timeout_seconds: float) -> Deferred[None]:
         done: Deferred[None] = Deferred()
         timer = self._clock.callLater(timeout_seconds, self._time_out_transfer, done)
-        self._transfer_waiters.append((to, done, timer))
+        self._transfer_waiters.append(_PendingTransfer(to, done, timer))
         return done
 
     def transfer_before_stop(self, node: RaftNode, timeout_seconds: float) -> Deferred[None]:
@@ -82,7 +89,7 @@ class LeadershipTransfer:
     async def _transfer_to_any_voter(self, node: RaftNode, timeout_seconds: float) -> None:
         if not node.is_leader:
             return
-        node.uncommitted_peer_request_ids = set()
+        node.transfers.track_peer_writes()
         deadline = self._clock.seconds() + timeout_seconds
         while node.is_leader and not self._is_stopped and (left := deadline - self._clock.seconds()) > 0:
             if (successor := self._choose_for_shutdown()) is None:
@@ -93,18 +100,18 @@ class LeadershipTransfer:
         while not (node.is_leader or self._is_stopped) and (left := deadline - self._clock.seconds()) > 0:
             with suppress(TransferTooSlowError):
                 await self._wait_until_member_leads(_NO_TRANSFEREE, min(left, POST_TRANSFER_LINGER_SECONDS))
-            if not node.uncommitted_peer_request_ids:
+            if not node.transfers.has_uncommitted_peer_writes:
                 return
 
     def on_leader_changed(self, lead: int) -> None:
         """Complete the pending transfers to the new leader."""
-        for waiting in [waiting for waiting in self._transfer_waiters if waiting[0] == lead]:
+        for waiting in [waiting for waiting in self._transfer_waiters if waiting.to == lead]:
             self._transfer_waiters.remove(waiting)
-            waiting[2].cancel()
-            waiting[1].callback(None)
+            waiting.timer.cancel()
+            waiting.done.callback(None)
 
     def _time_out_transfer(self, done: Deferred[None]) -> None:
-        self._transfer_waiters = [waiting for waiting in self._transfer_waiters if waiting[1] is not done]
+        self._transfer_waiters = [waiting for waiting in self._transfer_waiters if waiting.done is not done]
         done.errback(TransferTooSlowError())
 
     def stop(self) -> None:

@@ -42,7 +42,7 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.consensus.readindex import run_after_read_index
+from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.forwarding import (
@@ -73,12 +73,21 @@ class LeaseDependencies(NamedTuple):
 
     raft: RawNode
     intake: RequestIntake
+    reads: ReadIndex
     apply_loop: ApplyLoop
     clustering: Clustering
     scheduler: Scheduler
     """Runs work that takes many reactor turns."""
     on_fatal_error: Callable[[Failure], None]
     """Stops the member."""
+
+
+class _AwaitingApply(NamedTuple):
+    """A request to a sole voter that waits for the apply loop."""
+
+    deadline: float
+    callback: Callable[[], None]
+    refuse: Callable[[EtcdError], None]
 
 
 class Leases:
@@ -91,8 +100,6 @@ class Leases:
 
     Attributes:
         expired_count: Number of expired leases that this member has revoked.
-        is_expiry_suspended: Whether expired leases are left to the next leader. It would start their TTLs
-            again, so until then they can be renewed.
     """
 
     _log = Logger()
@@ -121,12 +128,9 @@ class Leases:
         self._lease_ids_being_revoked: set[int] = set()
         """Expired leases whose revoke is proposed, and has no outcome yet."""
         self.expired_count = 0
-        self.is_expiry_suspended = False
+        self._is_expiry_suspended = False
         self._is_confirming_leadership = False
-        self._requests_awaiting_apply: deque[
-            tuple[float, Callable[[], None], Callable[[EtcdError], None]]
-        ] = deque()
-        """Requests that wait for the apply loop: deadline, callback and error callback."""
+        self._requests_awaiting_apply: deque[_AwaitingApply] = deque()
         self._renewals_awaiting_revoke: dict[int, list[RenewalWaiter]] = {}
         """Renewals of expired leases, by lease id; each completes when the lease is revoked."""
 
@@ -152,14 +156,18 @@ class Leases:
         self._stop_expiry_polling()
         self._fail_waiting_renewals(NotPrimaryError())
 
+    def suspend_expiry(self) -> None:
+        """Leave expired leases to the next leader. It would restart their TTLs, so they can be renewed."""
+        self._is_expiry_suspended = True
+
     def stop(self, error: EtcdError) -> None:
         """Stop expiring leases and fail the pending requests, for shutdown."""
         self._stop_expiry_polling()
         self._renewal_forwarder.stop(error)
         self._fail_waiting_renewals(error)
         waiting, self._requests_awaiting_apply = self._requests_awaiting_apply, deque()
-        for _, _, refuse in waiting:
-            refuse(error)
+        for request in waiting:
+            request.refuse(error)
 
     def _stop_expiry_polling(self) -> None:
         self._lease_ids_to_revoke.clear()
@@ -183,7 +191,7 @@ class Leases:
         for renewal in revoked:
             renewal.renewed(0)
         while self._requests_awaiting_apply and not self._dependencies.apply_loop.is_blocked:
-            self._requests_awaiting_apply.popleft()[1]()
+            self._requests_awaiting_apply.popleft().callback()
 
     def _take_renewals_of_revoked_leases(self) -> list[RenewalWaiter]:
         # One batch may revoke a lease and grant its ID again, so a new grant proves the revocation too.
@@ -194,8 +202,8 @@ class Leases:
     def expire_overdue_requests(self, now: float) -> None:
         """Time out the requests that have waited too long for the apply loop or the leader."""
         self._renewal_forwarder.expire_overdue_requests(now)
-        while self._requests_awaiting_apply and self._requests_awaiting_apply[0][0] <= now:
-            self._requests_awaiting_apply.popleft()[2](AppliedTooSlowlyError())
+        while self._requests_awaiting_apply and self._requests_awaiting_apply[0].deadline <= now:
+            self._requests_awaiting_apply.popleft().refuse(AppliedTooSlowlyError())
 
     # Called for clients.
 
@@ -221,10 +229,12 @@ class Leases:
         """
         callback = self._bind_to_term(callback, refuse)
         if not self._dependencies.clustering.role.is_sole_voter:
-            self._dependencies.intake.read(_run_callback_as_read, _ErrbackWaiter(refuse), callback)
+            self._dependencies.reads.add(
+                ReadKind.CATCH_UP, _run_callback_as_read, _ErrbackWaiter(refuse), callback
+            )
         elif self._dependencies.apply_loop.is_blocked:
             self._requests_awaiting_apply.append(
-                (self._clock.seconds() + APPLY_WAIT_SECONDS_MAX, callback, refuse)
+                _AwaitingApply(self._clock.seconds() + APPLY_WAIT_SECONDS_MAX, callback, refuse)
             )
         else:
             callback()
@@ -237,7 +247,9 @@ class Leases:
         if self._dependencies.clustering.role.is_sole_voter:
             callback()
         else:
-            self._dependencies.intake.read(run_after_read_index, _ErrbackWaiter(refuse), callback)
+            self._dependencies.reads.add(
+                ReadKind.LEADERSHIP, _run_callback_as_read, _ErrbackWaiter(refuse), callback
+            )
 
     def _bind_to_term(
         self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
@@ -329,7 +341,7 @@ class Leases:
         if lease_id == self._dependencies.apply_loop.revoking_lease_id:
             self._renew_as_confirmed_leader(lease_id, renewal)  # a revoke has just begun: wait for it
             return
-        if self.is_expiry_suspended and self._is_expired_without_revoke(lease_id, now):
+        if self._is_expiry_suspended and self._is_expired_without_revoke(lease_id, now):
             lessor.revive(lease_id, now)
         ttl = lessor.renew(lease_id, now)
         if ttl is not None:
@@ -366,7 +378,7 @@ class Leases:
         self._expiry_poll_timer.start_aligned(seconds, self._poll_expired_leases)
         self._revoke_expired_if_leader()
         self._checkpoint_remaining_ttls(now)
-        if self.is_expiry_suspended:
+        if self._is_expiry_suspended:
             self._resume_renewals_without_revoke()
 
     def _resume_renewals_without_revoke(self) -> None:
@@ -387,7 +399,7 @@ class Leases:
         return is_expired and not self._has_proposed_revoke(lease_id)
 
     def _revoke_expired_if_leader(self) -> None:
-        if self._lease_ids_to_revoke and not (self._is_confirming_leadership or self.is_expiry_suspended):
+        if self._lease_ids_to_revoke and not (self._is_confirming_leadership or self._is_expiry_suspended):
             self._is_confirming_leadership = True
             try:
                 self._confirm_leadership_then_call(
@@ -399,7 +411,7 @@ class Leases:
     def _on_leadership_confirmed(self) -> None:
         """Revoke expired leases, now that a quorum has confirmed leadership."""
         self._is_confirming_leadership = False
-        if not self.is_expiry_suspended:
+        if not self._is_expiry_suspended:
             self._revoke_expired_leases()
 
     def _on_leadership_unconfirmed(self, error: EtcdError) -> None:

@@ -249,7 +249,7 @@ class PeerReceiver:
 
     def proposals_lost(self, member: int) -> None:
         """Let other writes take the place of those that were forwarded to a peer."""
-        self._raft_node.intake.proposals.uncount_forwarded(member)
+        self._raft_node.writes.on_connection_closed(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to Raft."""

@@ -65,6 +65,7 @@ class SpaceManager:
     ) -> None:
         self._clock, self._member, self._storage = clock, member, storage
         self._quota, self._intake, self._clustering = storage.quota, consensus.intake, consensus.clustering
+        self._space, self._reads = consensus.space, consensus.node.reads
         self._usage, self._reports, self._actions = tools.usage, tools.reports, tools.actions
         self._alarm_controller, self._defragmentation = tools.alarm_controller, tools.defragmentation
         self._is_beside_etcd = tools.is_beside_etcd
@@ -125,7 +126,7 @@ class SpaceManager:
             quota_bytes=self._quota.bytes_max or inf,
             used_bytes=self._member.pending.size_in_use_bytes(),
             exempt_bytes=self._get_exempt_bytes(),
-            waiting_bytes=0 if self._intake.space_wait is None else self._intake.space_wait.needed_bytes,
+            waiting_bytes=0 if self._space.wait is None else self._space.wait.needed_bytes,
             index_history_bytes=self._member.store.index_history_bytes,
             largest_deletion_bytes=self._member.store.largest_deletion_bytes,
             has_alarm=self._member.alarms.is_active(NOSPACE),
@@ -163,7 +164,7 @@ class SpaceManager:
     async def _run_round(self) -> None:
         store = self._member.store
         # A member must not decide on sizes that a committed compaction is about to change.
-        await self._intake.wait_for_read_index(for_learners=True)
+        await self._reads.wait_for_read_index(for_learners=True)
         reports = await self._reports.poll()
         full_peer_quota_bytes = await self._clear_alarms(reports) if self.is_active else 0
         if self.awaits_write:

@@ -55,7 +55,7 @@ class BurstPhase:
         for caller in self._sender, self._bystander:
             caller.log_in(machine)
         world.clock.advance(1.0)
-        machine.process.assembly.member.intake.proposals.window.bytes_max = WINDOW_BYTES
+        machine.process.assembly.member.writes.window.bytes_max = WINDOW_BYTES
         snapshot_count = world.network.arrived["image begins"]
         usual_faults, world.network.faults = world.network.faults, SLOW_LINK
         burst, others = self._write(machine)

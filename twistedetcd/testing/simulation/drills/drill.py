@@ -97,7 +97,7 @@ class Drill:
         for load in self.loads:
             load.start()
         self.world.clock.advance(self.random.uniform(*LEAD_IN_SECONDS))
-        waiting_count = sum(load.member.intake.proposals.window.waiting_count for load in self.loads)
+        waiting_count = sum(load.member.writes.window.waiting_count for load in self.loads)
         self.world.note("", f"{name}, while {waiting_count} writes wait")
         disturb(self)
         self.world.clock.advance(AFTERMATH_SECONDS)
@@ -134,7 +134,7 @@ class Drill:
                 f"{first.client} at {first.began_at:.3f}: {first.error}",
             )
         if load.machine.process is load.process:
-            window = load.member.intake.proposals.window
+            window = load.member.writes.window
             self.operator.wait_until(lambda: window.proposed_bytes == 0, "an empty write window")
 
     def _check_store(self, name: str, calls: list[DrillCall]) -> None:

@@ -83,7 +83,7 @@ class MemberLoad:
 
     def start(self) -> None:
         """Send the bursts, and start the steady clients."""
-        self.member.intake.proposals.window.bytes_max = WINDOW_BYTES
+        self.member.writes.window.bytes_max = WINDOW_BYTES
         self.process.connected_clients[self] = None
         watch = pb.WatchCreateRequest(key=self._prefix + END_OF_WATCH_KEY)
         self._call("watcher", "/etcdserverpb.Watch/Watch", pb.WatchRequest(create_request=watch))
@@ -104,7 +104,7 @@ class MemberLoad:
 
     def proposed_writes(self) -> list[DrillCall]:
         """Return the calls whose write is past the window, and not applied yet."""
-        requests = [proposal.request for proposal in self.member.intake.proposals]
+        requests = [write.request for write in self.member.writes.past_window()]
         proposed_keys = {request.message.key for request in requests if request.kind == PUT}
         has_txn = any(request.kind == TXN for request in requests)  # only the locker's calls make one
         return [
