@@ -47,7 +47,7 @@ MINUTES ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: drills soak berkeleydb tools download-etcd
+.PHONY: compare-simulation drills soak berkeleydb tools download-etcd
 .DELETE_ON_ERROR:
 
 help:
@@ -72,6 +72,7 @@ help:
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
 	@echo "make simulate [SEEDS=1-100 MEMBERS='3 5' SECONDS=60]  simulate full clusters with fault injection"
+	@echo "make compare-simulation [REVISION=HEAD]  check that a refactoring leaves the simulation unchanged"
 	@echo "make constraints                  regenerate constraints.txt from the newest versions"
 	@echo "make flags                        regenerate docs/flags.md and twistedetcd/config/options.py"
 	@echo "make errors                       regenerate docs/errors.md"
@@ -188,6 +189,10 @@ simulate: $(VENV)/dev.stamp
 	    $(BIN)/python -m twistedetcd.testing.simulate --seeds $(SEEDS) --seconds $(SECONDS) \
 	        --members $$members --jobs $$(nproc) $(ARGS); \
 	done
+
+compare-simulation: REVISION ?= HEAD
+compare-simulation: $(VENV)/dev.stamp
+	$(BIN)/python -m tests.simulation.compare $(REVISION) $(ARGS)
 
 # pyproject.toml limits the pins to the interpreters that are tested. setuptools builds this package and berkeleydb.
 constraints: | $(BIN)/python
