@@ -12,14 +12,14 @@ from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server import leadership_avoidance, slow_disk
-from twistedetcd.server.coordination.reports import DISK_REPORT_RPC, STORAGE_DELAY_RPC, STORE_HEALTH_RPC
 from twistedetcd.server.coordination.successor import Candidate
 from twistedetcd.server.coordination.survey import VoterSurvey
 from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
+from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, STORAGE_DELAY_RPC, STORE_HEALTH_RPC
 from twistedetcd.server.messaging.rpc import RPCDispatcher
 from twistedetcd.testing.simulation import avoidance
 
-REPORT_RPCS = (DISK_REPORT_RPC, STORAGE_DELAY_RPC, STORE_HEALTH_RPC)
+REPORT_RPCS = (DISK_REPORT_RPC.name, STORAGE_DELAY_RPC.name, STORE_HEALTH_RPC.name)
 
 
 class AvoidanceScenario(SlowLeaderScenario):
@@ -246,8 +246,8 @@ class EarlierPeersTests(AvoidanceScenario):
 
     def test_it_keeps_leading_beside_release_0_6(self):
         def shorten_reports(handlers):
-            report = handlers[DISK_REPORT_RPC]
-            handlers[DISK_REPORT_RPC] = lambda body: succeed(self.successResultOf(report(body))[:24])
+            report = handlers[DISK_REPORT_RPC.name]
+            handlers[DISK_REPORT_RPC.name] = lambda body: succeed(self.successResultOf(report(body))[:24])
 
         self.check_it_keeps_leading_quietly(shorten_reports)
 

@@ -10,7 +10,7 @@ from tests.simulation.test_warnings import WarningScenario
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY
-from twistedetcd.server.corruption import RPC_TIMEOUT_SECONDS
+from twistedetcd.server.messaging.peer_rpcs import HASH_KV_RPC
 from twistedetcd.testing.simulation.process import MemberProcess
 
 CHECK_SECONDS = 5
@@ -38,7 +38,8 @@ class CheckScenario(WarningScenario):
         with captured_logs() as events:
             self.wait_until(
                 lambda: any("finished peer corruption" in one["log_format"] for one in events),
-                RPC_TIMEOUT_SECONDS + 2 * CHECK_SECONDS,  # A member may stop before it responds.
+                HASH_KV_RPC.timeout.default_seconds
+                + 2 * CHECK_SECONDS,  # A member may stop before it responds.
             )
 
 

@@ -18,8 +18,8 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
-from twistedetcd.server.coordination.capabilities import CAPABILITIES_RPC
-from twistedetcd.server.corruption import ETCD_HASH_KV_RPC, HASH_KV_RPC
+from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
+from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC, HASH_KV_RPC
 from twistedetcd.server.messaging.receiver import IS_ETCD_RPC_KIND, PeerReceiver
 from twistedetcd.testing.checks import Unknown
 
@@ -39,7 +39,7 @@ class EtcdMemberTests(MembershipScenario):
         original = PeerReceiver.answer
 
         def answer(peers, sender, kind, body):
-            is_etcd = peers.member_id == swapped.member_id and kind == CAPABILITIES_RPC
+            is_etcd = peers.member_id == swapped.member_id and kind == CAPABILITIES_RPC.name
             return succeed(b"etcd") if is_etcd else original(peers, sender, kind, body)
 
         patch = self.patch(PeerReceiver, "answer", answer)
@@ -77,7 +77,7 @@ class MixedClusterScenario(MembershipScenario):
         original = PeerReceiver.answer
 
         def answer(peers, sender, kind, body):
-            claim = self.claims.get((sender, peers.member_id)) if kind == CAPABILITIES_RPC else None
+            claim = self.claims.get((sender, peers.member_id)) if kind == CAPABILITIES_RPC.name else None
             return original(peers, sender, kind, body) if claim is None else succeed(claim)
 
         self.patch(PeerReceiver, "answer", answer)
@@ -257,7 +257,7 @@ class CorrectedHashTests(MixedClusterScenario):
         leader, etcd = self.assembly(self.leader).member, self.clustering(self.followers[0]).peers
         hash_requests = [
             leader.store_hasher.hash(0),
-            *(etcd.rpc.answer(kind, bytes(8)) for kind in (ETCD_HASH_KV_RPC, HASH_KV_RPC)),
+            *(etcd.rpc.answer(kind, bytes(8)) for kind in (ETCD_HASH_KV_RPC, HASH_KV_RPC.name)),
         ]
         self.run_for(1)
         own, *responses = map(self.successResultOf, hash_requests)
@@ -265,7 +265,7 @@ class CorrectedHashTests(MixedClusterScenario):
         self.assertEqual(
             [own.hash, own.hash_of_older_releases], [HashKVResponse.FromString(one).hash for one in responses]
         )
-        etcd.rpc.handlers[HASH_KV_RPC] = etcd.rpc.handlers[ETCD_HASH_KV_RPC]
+        etcd.rpc.handlers[HASH_KV_RPC.name] = etcd.rpc.handlers[ETCD_HASH_KV_RPC]
         checked = Deferred.fromCoroutine(leader.corruption_checker.check())
         self.run_for(1)
         self.assertEqual((True, []), (self.successResultOf(checked), list(leader.alarms.active())))

@@ -7,7 +7,7 @@ from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus.readindex import ReadIndex
-from twistedetcd.server.leases.forwarding import RENEW_BATCH_RPC
+from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC
 
 LEASE, TTL = 1, 60
 REQUEST_TIMEOUT_SECONDS = 7
@@ -201,11 +201,11 @@ class LeaseTests(LeaderChangeScenario):
 
     def test_renewal_is_repeated_if_the_leader_loses_the_entry_that_clears_its_checkpoint(self):
         handlers = self.assembly(self.old).member.clustering.peers.rpc.handlers
-        handler = handlers[RENEW_BATCH_RPC]
+        handler = handlers[RENEW_BATCH_RPC.name]
 
         def fail_once(body):
-            handlers[RENEW_BATCH_RPC] = handler
+            handlers[RENEW_BATCH_RPC.name] = handler
             raise LeaderFailedError
 
-        handlers[RENEW_BATCH_RPC] = fail_once
+        handlers[RENEW_BATCH_RPC.name] = fail_once
         self.assertEqual(TTL, self.request_and_wait(RENEWAL, self.followers[0]).TTL)

@@ -255,7 +255,7 @@ class MutationTests(SynchronousTestCase):
         self.patch(
             AlarmController,
             "activate",
-            lambda alarm_controller, *alarm: alarm_controller._alarm_store.activate(*alarm),
+            lambda alarm_controller, *alarm: alarm_controller._alarms.activate(*alarm),
         )
         self.assert_caught()
 

@@ -15,8 +15,9 @@ from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import window
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.coordination.capabilities import Capabilities
+from twistedetcd.server.messaging.peer_rpcs import SPACE_REPORT_RPC
 from twistedetcd.server.space import space_manager, space_policy
-from twistedetcd.server.space.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
+from twistedetcd.server.space.space_reports import SPACE_REPORT_STRUCT
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.startup import housekeeping
 from twistedetcd.startup.housekeeping import Housekeeping
@@ -160,7 +161,7 @@ class DifferentMemberTests(QuotaScenario):
     def remove_flag(self, machine, quota_bytes, is_earlier_release):
         self.reconfigure(machine, quota_auto_compact_seconds=0.0, quota_backend_bytes=quota_bytes)
         if is_earlier_release:
-            del self.member(machine).clustering.peers.rpc.handlers[SPACE_REPORT_RPC]
+            del self.member(machine).clustering.peers.rpc.handlers[SPACE_REPORT_RPC.name]
 
     def test_a_follower_with_a_smaller_quota_compacts_for_itself(self):
         small = self.followers[0]

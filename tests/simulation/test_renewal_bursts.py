@@ -3,7 +3,7 @@
 from tests.simulation.members import MembershipScenario
 from twistedetcd.errors import Code, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server.leases.forwarding import RENEW_BATCH_RPC, RENEW_RPC
+from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC, RENEW_RPC
 from twistedetcd.testing.simulation.renewers import KEEP_ALIVE_METHOD_PATH
 
 LEASES = 30
@@ -42,8 +42,8 @@ class RenewalBurstTests(MembershipScenario):
             self.assertEqual([*((n, 100 + n if n > 0 else 0) for n in leases), Code.OK], outcome)
 
     def count_calls(self, kind):
-        calls, handler = [], self.handlers[kind]
-        self.handlers[kind] = lambda body: calls.append(body) or handler(body)
+        calls, handler = [], self.handlers[kind.name]
+        self.handlers[kind.name] = lambda body: calls.append(body) or handler(body)
         return calls
 
     def test_burst_of_lease_renewals_from_one_client_is_forwarded_to_the_leader_in_batches(self):
@@ -56,7 +56,7 @@ class RenewalBurstTests(MembershipScenario):
         self.check_bursts(40, 100)
 
     def test_renewals_are_forwarded_one_by_one_to_a_leader_without_batch_support(self):
-        del self.handlers[RENEW_BATCH_RPC]
+        del self.handlers[RENEW_BATCH_RPC.name]
         self.check_bursts(12, 100)
 
     def test_burst_of_lease_renewals_succeeds_despite_a_leader_crash(self):
@@ -66,8 +66,8 @@ class RenewalBurstTests(MembershipScenario):
         def refuse(body):
             raise TooManyRequestsError
 
-        handler, self.handlers[RENEW_BATCH_RPC] = self.handlers[RENEW_BATCH_RPC], refuse
-        self.world.clock.callLater(10.0, self.handlers.update, {RENEW_BATCH_RPC: handler})
+        handler, self.handlers[RENEW_BATCH_RPC.name] = self.handlers[RENEW_BATCH_RPC.name], refuse
+        self.world.clock.callLater(10.0, self.handlers.update, {RENEW_BATCH_RPC.name: handler})
         self.check_bursts(1, 10)
 
     def test_renewals_fail_when_no_leader_can_be_reached(self):

@@ -5,7 +5,8 @@ from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server import slow_disk
-from twistedetcd.server.slow_disk import DISK_REPORT_RPC, TRANSFER_ACTION, SlowDiskMonitor
+from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, OVERVIEW_RPC
+from twistedetcd.server.slow_disk import TRANSFER_ACTION, SlowDiskMonitor
 from twistedetcd.testing.network import LinkFaults
 
 
@@ -83,7 +84,7 @@ class SlowLeaderTests(SlowLeaderScenario):
 
     def test_member_that_does_not_report_its_latency_is_not_chosen(self):
         for follower in self.followers:
-            del self.member(follower).clustering.peers.rpc.handlers[DISK_REPORT_RPC]
+            del self.member(follower).clustering.peers.rpc.handlers[DISK_REPORT_RPC.name]
         self.set_fsync_seconds(0.3, self.leader)
         self.assertFalse(self.does_leadership_move())
 
@@ -100,7 +101,7 @@ class SlowLeaderTests(SlowLeaderScenario):
         self.transfer_then_slow_the_new_leader()
         self.assertFalse(self.does_leadership_move(15))
         peers = self.member(self.leader).clustering.peers
-        overview = self.successResultOf(peers.rpc.ask(peers.member_id, "overview", b"", 1.0))
+        overview = self.successResultOf(peers.rpc.ask(peers.member_id, OVERVIEW_RPC, b""))
         [pending] = inspect_pb2.MemberOverview.FromString(overview).pending_actions
         self.assertIn("again in 1 min", pending)
         self.assertTrue(self.does_leadership_move())

@@ -17,8 +17,8 @@ from twistedetcd.pb.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from twistedetcd.server.coordination.capabilities import CAPABILITIES_RPC
 from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
+from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC
 from twistedetcd.testing.simulation.machine import Machine
 
 ENABLE = DowngradeRequest(action=DowngradeRequest.ENABLE, version="3.5")
@@ -31,7 +31,7 @@ class UpgradeScenario(MembershipScenario):
     def downgrade_to_first_release(self, machine: Machine) -> None:
         """Make a member act as the first release, which stops if it has to apply a downgrade."""
         member = self.assembly(machine).member
-        del member.clustering.peers.rpc.handlers[CAPABILITIES_RPC]
+        del member.clustering.peers.rpc.handlers[CAPABILITIES_RPC.name]
         chain: Any = member.apply_loop._applier
         del chain._store_applier._handlers_by_kind[kinds.DOWNGRADE_INFO_SET]
 

@@ -12,7 +12,8 @@ from tests.tiers import LONG
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY
-from twistedetcd.server.damage import STORE_HEALTH_RPC, DamageHandler, Health
+from twistedetcd.server.damage import DamageHandler, Health
+from twistedetcd.server.messaging.peer_rpcs import STORE_HEALTH_RPC
 
 VERIFY_OFTEN = "--checksum-verify-interval=30s"
 
@@ -151,7 +152,7 @@ class SelfManagingTests(SelfManagingScenario):
         self.form()
         machine = self.followers[0]
         for other in set(self.machines) - {machine}:
-            del self.assembly(other).member.clustering.peers.rpc.handlers[STORE_HEALTH_RPC]
+            del self.assembly(other).member.clustering.peers.rpc.handlers[STORE_HEALTH_RPC.name]
         self.damage(machine)
         self.assert_replaced(machine, machine.member_id)
 

@@ -4,11 +4,11 @@ import errno
 
 from tests.simulation.members import MembershipScenario, is_message
 from tests.simulation.test_auto_cluster import AutoScenario
-from twistedetcd.api.inspect.cluster import WARNINGS_RPC
 from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
+from twistedetcd.server.messaging.peer_rpcs import WARNINGS_RPC
 from twistedetcd.server.warnings.space import WAL_FREE_BYTES_MIN
 from twistedetcd.testing.simulation.machine import WALL_CLOCK_START_SECONDS
 
@@ -250,7 +250,7 @@ class ThreeMemberTests(WarningScenario):
 
     def test_one_call_reports_on_silent_members_and_on_those_without_warnings(self):
         leader, (silent, old) = self.leader, self.followers
-        del self.assembly(old).member.clustering.peers.rpc.handlers[WARNINGS_RPC]
+        del self.assembly(old).member.clustering.peers.rpc.handlers[WARNINGS_RPC.name]
         self.crash_and_hold(silent)
         self.assert_appears("fault_tolerance", silent.name, leader)
         response = self.request_and_wait(inspect_pb2.WarningsRequest(), leader)

@@ -164,28 +164,28 @@ class _ClientStreamCall:
     """The client side of an in-process streaming call."""
 
     def __init__(self, server_call: _ServerStreamCall, method: Method) -> None:
-        self._server_side_call = server_call
-        self._grpc_method = method
+        self._server_call = server_call
+        self._method = method
         self.ended = server_call.ended
         if method.stream is not None:
             server_call.open_stream(method.stream)
 
     def send(self, request: Message, lasts: bool = False) -> None:
-        server_call: Any = self._server_side_call
+        server_call: Any = self._server_call
         if server_call.done:
             return
-        if self._grpc_method.unary is not None:
-            self._grpc_method.unary(server_call, request.SerializeToString())
+        if self._method.unary is not None:
+            self._method.unary(server_call, request.SerializeToString())
             return
         server_call.receiver.message_received(request.SerializeToString())
         if not lasts and not server_call.done:
             server_call.receiver.half_closed()
 
     def pause(self) -> None:
-        self._server_side_call.queue = self._server_side_call.queue or _PausedResponseQueue()
+        self._server_call.queue = self._server_call.queue or _PausedResponseQueue()
 
     def resume(self) -> None:
-        self._server_side_call.deliver_queued_responses()
+        self._server_call.deliver_queued_responses()
 
 
 @implementer(IChannel)
@@ -269,7 +269,8 @@ class InProcessChannel:
         if self.closed:
             server_call.abort(Failure(stopped_error(self.failure)))
             return _ClientStreamCall(server_call, _NO_OP_METHOD)
-        return _ClientStreamCall(server_call, self._parser_and_method_by_path[path][1])
+        _, method = self._parser_and_method_by_path[path]
+        return _ClientStreamCall(server_call, method)
 
     def _forget_ended_stream(self, result: Any, server_call: _ServerStreamCall) -> Any:
         self._open_streams.pop(server_call, None)

@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred, succeed
 from twistedetcd.backup.names import KEY_ID_PATTERN
 from twistedetcd.errors import EtcdError
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.messaging.peer_rpcs import BACKUP_KEY_RPC
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
-BACKUP_KEY_RPC = "backup-key"
 ANNOUNCEMENT_INTERVAL_SECONDS = 10.0
 ANNOUNCEMENT_TTL_SECONDS = 60.0
 """A warning outlasts a peer's restart, and ends soon after the peer stops encrypting."""
@@ -30,7 +30,7 @@ class KeyWarnings:
         self._next_announcement_time = -inf
         self._announcements: dict[int, tuple[str, float]] = {}
         """Each peer's key, and the time at which that information expires."""
-        member.clustering.peers.rpc.handlers[BACKUP_KEY_RPC] = self._handle_rpc
+        member.clustering.peers.rpc.handlers[BACKUP_KEY_RPC.name] = self._handle_rpc
 
     def poll(self) -> None:
         """Announce the key that this member encrypts with, if that is due."""
@@ -39,7 +39,7 @@ class KeyWarnings:
             self._next_announcement_time = now + ANNOUNCEMENT_INTERVAL_SECONDS
             body = f"{self._member.identity.id:x} {self._key_ids[0]}".encode()
             for peer in clustering.peer_ids():
-                response = clustering.peers.rpc.ask(peer, BACKUP_KEY_RPC, body, ANNOUNCEMENT_INTERVAL_SECONDS)
+                response = clustering.peers.rpc.ask(peer, BACKUP_KEY_RPC, body)
                 # The peer may be down, make no backups, or run etcd or an earlier release.
                 response.addErrback(lambda failure: failure.trap(EtcdError))
 

@@ -16,7 +16,7 @@ from twistedetcd.errors import Code, EtcdError, NotCapableError
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.etcd_members import QUOTA_HEADROOM_RPC
+from twistedetcd.server.messaging.peer_rpcs import QUOTA_HEADROOM_RPC
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
@@ -72,11 +72,11 @@ class AlarmController:
     ) -> None:
         self._now = now
         self._local_id = local_id
-        self._alarm_store = alarms
+        self._alarms = alarms
         self._capabilities = clustering.capabilities
         self._go_etcd_guard = clustering.go_etcd_guard
         self._last_quota_warning_at = -inf
-        self._propose_request = propose
+        self._propose = propose
         self._quota = quota
         self._conditions = conditions
         self._learner_check: Deferred[None] = succeed(None)
@@ -86,7 +86,7 @@ class AlarmController:
         """Alarm requests already made, with the earliest time at which each may be repeated."""
         alarms.on_changed.append(self._log_alarm_changes)
         quota.on_quota_exceeded.append(self._on_quota_exceeded)
-        clustering.peers.rpc.handlers[QUOTA_HEADROOM_RPC] = self._handle_headroom_rpc
+        clustering.peers.rpc.handlers[QUOTA_HEADROOM_RPC.name] = self._handle_headroom_rpc
 
     def _handle_headroom_rpc(self, body: bytes) -> Deferred[bytes]:
         if not self._quota.has_headroom:
@@ -125,7 +125,7 @@ class AlarmController:
 
     def activate(self, kind: int, member: int) -> None:
         """Raise an alarm unless it is active. A failed proposal is retried only by a later call."""
-        if not self._alarm_store.is_active(kind, member):
+        if not self._alarms.is_active(kind, member):
             self._propose_alarm_change(AlarmRequest.ACTIVATE, kind, member)
 
     def auto_disarm_nospace(self) -> None:
@@ -135,13 +135,13 @@ class AlarmController:
 
     def auto_disarm_nospace_of(self, member: int) -> None:
         """Disarm the NOSPACE alarm of a member that has space, if auto-disarm is on."""
-        if self._alarm_store.is_active(NOSPACE, member) and self.is_auto_disarm_enabled():
+        if self._alarms.is_active(NOSPACE, member) and self.is_auto_disarm_enabled():
             self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, member)
 
     def check_members_support_alarms(self, action: int) -> Deferred[None]:
         """Check that the other members' software versions support raising and disarming alarms."""
         # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
-        is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarm_store.active()
+        is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarms.active()
         return self._capabilities.check(kinds.ALARM_CHANGE_CAPABILITY, silently_misapplied=is_first_alarm)
 
     def _propose_alarm_change(self, action: int, kind: int, member: int) -> None:
@@ -152,7 +152,7 @@ class AlarmController:
         request = AlarmRequest(action=action, alarm=kind, memberID=member)  # type: ignore[arg-type]
         checked = self.check_members_support_alarms(action)
         checked.addCallback(
-            lambda _: self._propose_request(
+            lambda _: self._propose(
                 kinds.ALARM, request, _AlarmWaiter(self._retry_at_by_alarm_change, change)
             )
         )
@@ -165,7 +165,7 @@ class AlarmController:
 
     def _log_alarm_changes(self) -> None:
         """Log the alarms that were raised or disarmed."""
-        active = {(alarm.alarm, alarm.memberID) for alarm in self._alarm_store.active()}
+        active = {(alarm.alarm, alarm.memberID) for alarm in self._alarms.active()}
         for kind, member in sorted(active - self._last_logged_alarms):
             log_event(
                 self._log.warn,
@@ -188,12 +188,12 @@ def _recovery_advice(kind: int, member: int) -> str:
 class _AlarmWaiter:
     """A `Waiter` that clears an alarm proposal's in-flight marker when the proposal succeeds or fails."""
 
-    def __init__(self, retry_at: dict[_AlarmChange, float], change: _AlarmChange) -> None:
-        self._retry_at_by_alarm_change = retry_at
-        self._alarm_change = change
+    def __init__(self, retry_at_by_alarm_change: dict[_AlarmChange, float], change: _AlarmChange) -> None:
+        self._retry_at_by_alarm_change = retry_at_by_alarm_change
+        self._change = change
 
     def reply(self, message: bytes) -> None:
-        self._retry_at_by_alarm_change.pop(self._alarm_change, None)
+        self._retry_at_by_alarm_change.pop(self._change, None)
 
     def fail(self, code: Code, message: str) -> None:
-        self._retry_at_by_alarm_change.pop(self._alarm_change, None)
+        self._retry_at_by_alarm_change.pop(self._change, None)

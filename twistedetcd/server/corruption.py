@@ -30,6 +30,7 @@ from twistedetcd.errors import (
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
 from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.messaging.peer_rpcs import HASH_KV_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
@@ -37,11 +38,8 @@ from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback
 
-RPC_TIMEOUT_SECONDS = 60.0  # hashing a gigabyte takes several seconds
-HASH_KV_RPC = "hash-kv"
-"""The peer RPC that takes a revision in eight bytes and returns a ``HashKVResponse``, as in release 0.2.0."""
 ETCD_HASH_KV_RPC = "etcd-hash-kv"
-"""The same RPC with the hash that etcd computes, for etcd's requests."""
+"""The handler for etcd's requests: like `HASH_KV_RPC`, with the hash that etcd computes."""
 UNKNOWN_MEMBER_ID = 0
 """The member id in an alarm when the corrupt member cannot be identified."""
 
@@ -67,19 +65,19 @@ class CorruptionChecker:
         store: CheckedStore,
         reads: ReadIndex,
         peers: Peers,
-        others: Callable[[], Iterable[int]],
-        alarm: Callable[[int, int], None],
+        get_peer_ids: Callable[[], Iterable[int]],
+        raise_corrupt_alarm: Callable[[int, int], None],
     ) -> None:
         self._clock = clock
         self._local_id = peers.member_id
         self._store = store
         self._reads = reads
         self._peers = peers
-        self._get_peer_ids = others
-        self._raise_corrupt_alarm = alarm
+        self._get_peer_ids = get_peer_ids
+        self._raise_corrupt_alarm = raise_corrupt_alarm
         self._last_checked_revision = 0
         self._periodic_checks: list[_PeriodicCorruptionCheck] = []
-        for kind in (HASH_KV_RPC, ETCD_HASH_KV_RPC):
+        for kind in (HASH_KV_RPC.name, ETCD_HASH_KV_RPC):
             peers.rpc.handlers[kind] = partial(self._handle_hash_rpc, kind)
 
     def add_periodic_check(
@@ -177,7 +175,7 @@ class CorruptionChecker:
         connected = self._peers.connected()
         members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
-        queries = [self._peers.rpc.ask(member, HASH_KV_RPC, body, RPC_TIMEOUT_SECONDS) for member in members]
+        queries = [self._peers.rpc.ask(member, HASH_KV_RPC, body) for member in members]
         responses = await DeferredList(
             [
                 response.addCallback(_parse_hash_response).addErrback(_ignore_peer_hash_failure)
@@ -237,10 +235,10 @@ class _PeriodicCorruptionCheck:
         self,
         clock: IReactorTime,
         interval_seconds: float,
-        work: Callable[[], Coroutine[Any, Any, object]],
+        run_check: Callable[[], Coroutine[Any, Any, object]],
     ) -> None:
         self._interval_seconds = interval_seconds
-        self._run_check = work
+        self._run_check = run_check
         self._next_check_timer = Timer(clock)
         self._is_enabled = self._is_check_in_progress = False
 

@@ -25,9 +25,9 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.reports import STORE_HEALTH_RPC, Health
+from twistedetcd.server.coordination.reports import Health
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
+from twistedetcd.server.messaging.peer_rpcs import HEALTH_BEFORE_LEAVING_RPC, STORE_HEALTH_RPC
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.timer import Timer
@@ -72,7 +72,7 @@ class DamageHandler:
         self._damage: BaseException | None = None
         self._obstacle = "the other members have responded"
         self._is_deciding = self._is_running = False
-        self._clustering.peers.rpc.handlers[STORE_HEALTH_RPC] = lambda body: succeed(self._health.value)
+        self._clustering.peers.rpc.handlers[STORE_HEALTH_RPC.name] = lambda body: succeed(self._health.value)
 
     def start(self) -> None:
         """Begin to act on damage."""
@@ -169,7 +169,7 @@ class DamageHandler:
         """Return the health of the other members that respond and are not shutting down."""
         peers = self._clustering.peers
         members = sorted(peers.connected() - {peers.member_id}) if self._is_running else []
-        requests = [peers.rpc.ask(member, STORE_HEALTH_RPC, b"", RPC_TIMEOUT_SECONDS) for member in members]
+        requests = [peers.rpc.ask(member, HEALTH_BEFORE_LEAVING_RPC, b"") for member in members]
         results: list[tuple[bool, Any]] = await DeferredList(requests, consumeErrors=True)
         known, health_by_peer = {health.value: health for health in Health}, {}
         for member, (responded, result) in zip(members, results, strict=True):

@@ -107,7 +107,7 @@ class SlowRequestLog:
     """
     Logs requests that took longer than ``threshold_seconds``, one line per batch.
 
-    A request's arrival time is its deadline minus ``timeout_seconds``, so a fast one costs only a comparison.
+    A request arrived ``request_timeout_seconds`` before its deadline, so a fast one costs only a comparison.
 
     Attributes:
         durations: The latency of all requests, slow or not, which is derived from the same deadlines.
@@ -115,10 +115,12 @@ class SlowRequestLog:
 
     _log = Logger()
 
-    def __init__(self, timeout_seconds: float, threshold_seconds: float = SLOW_REQUEST_SECONDS) -> None:
-        self._request_timeout_seconds = timeout_seconds
+    def __init__(
+        self, request_timeout_seconds: float, threshold_seconds: float = SLOW_REQUEST_SECONDS
+    ) -> None:
+        self._request_timeout_seconds = request_timeout_seconds
         self.threshold_seconds = threshold_seconds
-        self.durations = RequestDurations(timeout_seconds)
+        self.durations = RequestDurations(request_timeout_seconds)
 
     def slow_deadline_cutoff(self, now: float) -> float:
         """Return the threshold for slow requests: one that completes now with an earlier deadline is slow."""

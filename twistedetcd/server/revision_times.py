@@ -22,22 +22,18 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import BadAnswerError, EtcdError, NotLeaderError
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.messaging.peer_rpcs import CURRENT_REVISION_RPC, SAMPLES_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.timer import Timer
 
 SAMPLE_INTERVAL_SECONDS = 0.5
-SAMPLE_RPC_TIMEOUT_SECONDS_MAX = 1.0
 SAMPLE_GAP_MS_MAX = 2000
 """Revisions that appear between samples further apart than this have no time."""
 INDEXED_REVISIONS_MAX = 131_072
 """Maximum revisions in the time index: 18 hours of continuous writes. Idle periods take no space."""
 JOURNAL_RECORD_STRUCT = Struct(">4q")
 """The on-disk record: two consecutive (revision, time) samples, so losing one gives no wrong time."""
-CURRENT_REVISION_RPC = "revision"
-"""The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
-SAMPLES_RPC = "revision-samples"
-"""The peer RPC that returns a member's time in eight bytes, then its samples from a given revision on."""
 SAMPLES_PER_RESPONSE_MAX = 20_000
 SAMPLE_STRUCT = Struct(">3q")
 SAMPLE_RESOLUTION_MS = 100
@@ -60,24 +56,24 @@ class RevisionTimes:
     Times are Unix milliseconds, and 0 means unknown.
 
     Args:
-        wall: Returns Unix time in seconds.
-        revision: Returns the local store's revision.
+        wall_clock: Returns Unix time in seconds.
+        get_local_revision: Returns the local store's revision.
         saved: The records of earlier runs.
-        save: Appends a record to them.
+        append_to_journal: Appends a record to them.
     """
 
     _log = Logger()
 
     def __init__(
         self,
-        wall: Callable[[], float],
-        revision: Callable[[], int],
+        wall_clock: Callable[[], float],
+        get_local_revision: Callable[[], int],
         saved: Iterable[bytes],
-        save: Callable[[bytes], Deferred[Any]],
+        append_to_journal: Callable[[bytes], Deferred[Any]],
     ) -> None:
-        self._wall_clock = wall
-        self.get_local_revision = revision
-        self._append_to_journal = save
+        self._wall_clock = wall_clock
+        self.get_local_revision = get_local_revision
+        self._append_to_journal = append_to_journal
         self._is_journal_failing = False
         self._sampled_revisions, self._revision_first_seen_ms, self._revision_last_seen_ms = (
             array("q"),
@@ -217,18 +213,23 @@ class RevisionSampler:
     """Periodically records the leader's revision in ``RevisionTimes``; a leader also serves it to peers."""
 
     def __init__(
-        self, clock: IReactorTime, times: RevisionTimes, node: RaftNode, peers: Peers, election_seconds: float
+        self,
+        clock: IReactorTime,
+        revision_times: RevisionTimes,
+        node: RaftNode,
+        peers: Peers,
+        election_seconds: float,
     ) -> None:
         self._clock = clock
-        self.revision_times = times
-        self._raft_node = node
+        self.revision_times = revision_times
+        self._node = node
         self._peers = peers
-        self._election_timeout_seconds = election_seconds
+        self._election_seconds = election_seconds
         self._sample_timer = Timer(clock)
-        self._last_timer_fired_ms = times.now_ms()
+        self._last_timer_fired_ms = revision_times.now_ms()
         self._trust_own_leadership_after = clock.seconds()
-        peers.rpc.handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
-        peers.rpc.handlers[SAMPLES_RPC] = self._handle_samples_rpc
+        peers.rpc.handlers[CURRENT_REVISION_RPC.name] = self._handle_revision_rpc
+        peers.rpc.handlers[SAMPLES_RPC.name] = self._handle_samples_rpc
 
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
@@ -254,13 +255,13 @@ class RevisionSampler:
         """
         if (
             self.revision_times.now_ms() - self._last_timer_fired_ms > SAMPLE_GAP_MS_MAX
-            and not self._raft_node.raft.is_sole_voter
+            and not self._node.raft.is_sole_voter
         ):
-            self._trust_own_leadership_after = self._clock.seconds() + 2 * self._election_timeout_seconds
+            self._trust_own_leadership_after = self._clock.seconds() + 2 * self._election_seconds
 
     def _handle_revision_rpc(self, body: bytes) -> Deferred[bytes]:
         self._detect_process_pause()
-        node = self._raft_node
+        node = self._node
         is_current = node.is_leader and node.applied_term == node.raft.term
         if not is_current or self._clock.seconds() < self._trust_own_leadership_after:
             raise NotLeaderError
@@ -278,12 +279,10 @@ class RevisionSampler:
         Raises:
             EtcdError: There is no leader, or it does not respond or lacks this RPC.
         """
-        if not self._raft_node.raft.lead:
+        if not self._node.raft.lead:
             raise NotLeaderError
         request = max(0, revision).to_bytes(8, "big")
-        response = await self._peers.rpc.ask(
-            self._raft_node.raft.lead, SAMPLES_RPC, request, SAMPLE_RPC_TIMEOUT_SECONDS_MAX
-        )
+        response = await self._peers.rpc.ask(self._node.raft.lead, SAMPLES_RPC, request)
         if len(response) % SAMPLE_STRUCT.size != 8:
             raise BadAnswerError
         if abs(decode_uint64(response[:8]) - self.revision_times.now_ms()) > CLOCK_OFFSET_MS_MAX:
@@ -292,16 +291,15 @@ class RevisionSampler:
 
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
-        if self._raft_node.raft.lead and self._sample_timer.is_pending:
-            response = self._peers.rpc.ask(
-                self._raft_node.raft.lead, CURRENT_REVISION_RPC, b"", SAMPLE_RPC_TIMEOUT_SECONDS_MAX
-            )
+        if self._node.raft.lead and self._sample_timer.is_pending:
+            response = self._peers.rpc.ask(self._node.raft.lead, CURRENT_REVISION_RPC, b"")
             sampled = response.addCallback(self._on_sample_response, self.revision_times.now_ms())
             sampled.addErrback(lambda failure: failure.trap(EtcdError))
 
     def _on_sample_response(self, response: bytes, requested_ms: int) -> None:
         if (
             self._sample_timer.is_pending
-            and self.revision_times.now_ms() - requested_ms <= SAMPLE_RPC_TIMEOUT_SECONDS_MAX * 1000
+            and self.revision_times.now_ms() - requested_ms
+            <= CURRENT_REVISION_RPC.timeout.default_seconds * 1000
         ):
             self.revision_times.observe(decode_uint64(response))

@@ -26,9 +26,9 @@ from twistedetcd.interfaces import ILogObservatory
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.reports import DISK_REPORT_RPC, DiskReport
+from twistedetcd.server.coordination.reports import DiskReport
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
+from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, TRANSFER_NOTICE_RPC
 from twistedetcd.server.stalls import StallMonitor
 
 SAMPLE_SECONDS = 1.0
@@ -47,8 +47,6 @@ SLOW_FSYNC_SECONDS = 0.05
 COOLDOWN_SECONDS = 600.0
 
 TRANSFER_ACTION = "transfer_leadership"
-TRANSFER_NOTICE_RPC = "slow-disk-transfer"
-"""The peer RPC that announces a transfer, and so starts the cooldown."""
 
 
 class LeadershipOptions(NamedTuple):
@@ -74,12 +72,12 @@ class SlowDiskMonitor:
         now: Callable[[], float],
         node: RaftNode,
         clustering: Clustering,
-        stalls: StallMonitor,
+        stall_monitor: StallMonitor,
         actions: AutomaticActions,
         options: LeadershipOptions,
     ) -> None:
         self._now, self._node, self._clustering = now, node, clustering
-        self._stall_monitor, self._actions, self._options = stalls, actions, options
+        self._stall_monitor, self._actions, self._options = stall_monitor, actions, options
         self._samples: deque[tuple[float, float]] = deque(maxlen=SAMPLE_COUNT)
         """The time and the latency of each sample."""
         self._sampled_at = now()
@@ -88,8 +86,8 @@ class SlowDiskMonitor:
         self._is_transferring = False
         clustering.survey.on_report.append(self._adopt_cooldown)
         node.on_tick.append(self._on_tick)
-        clustering.peers.rpc.handlers[DISK_REPORT_RPC] = self._handle_report_rpc
-        clustering.peers.rpc.handlers[TRANSFER_NOTICE_RPC] = self._handle_notice_rpc
+        clustering.peers.rpc.handlers[DISK_REPORT_RPC.name] = self._handle_report_rpc
+        clustering.peers.rpc.handlers[TRANSFER_NOTICE_RPC.name] = self._handle_notice_rpc
 
     @property
     def _cooldown_seconds(self) -> float:
@@ -153,10 +151,10 @@ class SlowDiskMonitor:
         peers = self._clustering.peers
         for member in self._clustering.peer_ids():
             if member != to:
-                notice = peers.rpc.ask(member, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
+                notice = peers.rpc.ask(member, TRANSFER_NOTICE_RPC, b"")
                 notice.addErrback(lambda failure: failure.trap(EtcdError))  # It can learn from a report.
         try:
-            await peers.rpc.ask(to, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
+            await peers.rpc.ask(to, TRANSFER_NOTICE_RPC, b"")
             await self._clustering.move_leader(to)
         except EtcdError as error:
             self._actions.clear_pending(TRANSFER_ACTION)

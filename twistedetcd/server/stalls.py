@@ -23,8 +23,9 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.reports import STORAGE_DELAY_RPC, stall_threshold_seconds
+from twistedetcd.server.coordination.reports import stall_threshold_seconds
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
+from twistedetcd.server.messaging.peer_rpcs import STORAGE_DELAY_RPC
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
 
@@ -77,7 +78,7 @@ class StallMonitor:
         self._write_buffer, self._clustering = member.pending, member.clustering
         self._defragmentation = member.defragmentation
         self._raft = member.node.raft
-        self._tick_interval_seconds = tick_seconds
+        self._tick_seconds = tick_seconds
         self._election_ticks = self._raft.config.election_ticks
         self._stall_threshold_seconds = stall_threshold_seconds(self._election_ticks * tick_seconds)
         self._stall_threshold_ticks = round(self._stall_threshold_seconds / tick_seconds)
@@ -91,12 +92,12 @@ class StallMonitor:
         self.stalled_resources: tuple[str, ...] = ()
         self.leader_transfer_count = 0
         member.node.on_tick.append(self._check_for_stalls)
-        member.clustering.peers.rpc.handlers[STORAGE_DELAY_RPC] = self._handle_storage_delay_rpc
+        member.clustering.peers.rpc.handlers[STORAGE_DELAY_RPC.name] = self._handle_storage_delay_rpc
 
     @property
     def wal_delay_seconds(self) -> float:
         """The least time that the WAL write in progress has taken so far; 0 if there is none."""
-        return max(0, self._raft_node.wal_save_elapsed_ticks - 1) * self._tick_interval_seconds
+        return max(0, self._raft_node.wal_save_elapsed_ticks - 1) * self._tick_seconds
 
     def reason(self) -> str:
         """Return why the member's storage is unhealthy, or an empty string."""
@@ -164,7 +165,7 @@ class StallMonitor:
 
     def _handle_storage_delay_rpc(self, body: bytes) -> Deferred[bytes]:
         ticks = max(self._raft_node.wal_save_elapsed_ticks, self._backend_stall_counter.unchanged_tick_count)
-        seconds = max(ticks * self._tick_interval_seconds, self._committer.last_commit_duration_seconds)
+        seconds = max(ticks * self._tick_seconds, self._committer.last_commit_duration_seconds)
         return succeed(round(seconds * 1000).to_bytes(8))
 
     def _begin_leader_transfer(self) -> None:

@@ -152,7 +152,7 @@ class MemberAssembly:
 
     def __init__(self, config: Config, host: HostEnvironment, closers: list[Callable[[], object]]) -> None:
         self._config = config
-        self._host_environment = host
+        self._host = host
         self._applier_plugins = ApplierPlugins(config.applier)
         self._refused_request_counts = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
@@ -284,7 +284,7 @@ class MemberAssembly:
         )
 
     def _build_catch_up_log(self, closers: list[Callable[[], object]]) -> CatchUpLog:
-        host, path = self._host_environment, self.disk.directory.catch_up_directory
+        host, path = self._host, self.disk.directory.catch_up_directory
         host.files.remove_directory(path)
         directory = CatchUpDirectory(
             host.files,
@@ -297,7 +297,7 @@ class MemberAssembly:
         return log
 
     def _build_compaction_queue(self) -> CompactionQueue:
-        clock = self._host_environment.clock
+        clock = self._host.clock
         slices = Scheduler(clock, self._config.compaction_sleep_interval_seconds)
         return CompactionQueue(slices, self._failure_signal, clock.seconds)
 
@@ -319,7 +319,7 @@ class MemberAssembly:
             )
 
         chain = self._build_applier_chain(state, quota, compactions)
-        clock, mark = self._host_environment.clock, self.disk.consistent_index
+        clock, mark = self._host.clock, self.disk.consistent_index
         times = ApplyLatency(clock.seconds, self._config.warning_apply_duration_seconds)
         return ApplyLoop(
             clock, writes, chain, (mark.index, mark.term), times, self._failure_signal, slow_log, must_hold
@@ -331,10 +331,10 @@ class MemberAssembly:
         config, disk = self._config, self.disk
         has_default_interval = "backend-batch-interval" not in config.explicit_flags
         return Committer(
-            clock=self._host_environment.clock,
+            clock=self._host.clock,
             pending=disk.pending,
             backend=disk.backend,
-            run_in_writer=self._host_environment.run_in_backend_writer,
+            run_in_writer=self._host.run_in_backend_writer,
             stamp=lambda: disk.consistent_index.write(apply_loop.index, apply_loop.term, role.configuration),
             failed=self._failure_signal,
             limits=BatchLimits(
@@ -348,7 +348,7 @@ class MemberAssembly:
     def _build_storage_components(
         self, committer: Committer, apply_loop: ApplyLoop, quota: Quota, compactions: CompactionQueue
     ) -> StorageComponents:
-        host = self._host_environment
+        host = self._host
         writers = BackendWriters(committer, host.run_in_backend_writer, host.run_in_worker)
         snapshot_transfer, slow_reads = (
             self._build_snapshot_transfer(writers, apply_loop),
@@ -365,7 +365,7 @@ class MemberAssembly:
         )
 
     def _build_snapshot_transfer(self, writers: BackendWriters, apply_loop: ApplyLoop) -> SnapshotTransfer:
-        host, disk = self._host_environment, self.disk
+        host, disk = self._host, self.disk
         return SnapshotTransfer(
             clock=host.clock,
             backend=disk.backend,
@@ -392,7 +392,7 @@ class MemberAssembly:
         config, disk = self._config, self.disk
         applied = disk.consistent_index.index, disk.consistent_index.term
         node = RaftNode(
-            clock=self._host_environment.clock,
+            clock=self._host.clock,
             raft=raft,
             log=RaftLog(self.raft_log, disk.wal, trimmer, applied),
             tick_seconds=config.tick_seconds,
@@ -412,7 +412,7 @@ class MemberAssembly:
         slow_log: SlowRequestLog,
         is_backlog_full: Callable[[], bool],
     ) -> RaftRequests:
-        host, role = self._host_environment, coordination.role
+        host, role = self._host, coordination.role
         pending, auth = self.disk.pending, self.disk.state.auth
         deadline = BatchDeadline(host.clock.seconds, self._config.request_timeout_seconds, self.turn.wake)
         write_conditions = WriteConditions(
@@ -480,10 +480,10 @@ class MemberAssembly:
         )
         snapshot_interval = config.snapshot_count if disk.backend.durable else None
         return RaftSnapshotManager(
-            clock=self._host_environment.clock,
+            clock=self._host.clock,
             snapshotter=disk.snapshots,
             wal=disk.wal,
-            run_in_worker=self._host_environment.run_in_worker,
+            run_in_worker=self._host.run_in_worker,
             source=source,
             failed=self._failure_signal,
             policy=SnapshotPolicy(snapshot_interval, config.max_wals, config.max_snapshots),
@@ -493,7 +493,7 @@ class MemberAssembly:
     def _build_background_controllers(
         self, state: MemberState, storage: StorageComponents, consensus: ConsensusComponents
     ) -> BackgroundControllers:
-        config, clock = self._config, self._host_environment.clock
+        config, clock = self._config, self._host.clock
         intake, clustering = consensus.intake, consensus.clustering
         election_seconds = config.election_timeout_ms / 1000
         context = LeaseDependencies(
@@ -511,11 +511,9 @@ class MemberAssembly:
         periodic: list[PeriodicTask] = [sampler, self.history_namer]
         if self.auto_membership is not None:
             identity = self._local_records.identity.identity
-            volume = VolumeMonitor(
-                self._host_environment, self.disk.directory, identity, self._failure_signal
-            )
+            volume = VolumeMonitor(self._host, self.disk.directory, identity, self._failure_signal)
             periodic += [self.auto_membership, volume]
-        housekeeping = Housekeeping(config, self._host_environment, state, storage, consensus, sampler)
+        housekeeping = Housekeeping(config, self._host, state, storage, consensus, sampler)
         alarm_controller = housekeeping.alarm_controller
         periodic += housekeeping.periodic_tasks
         monitored = MonitoredComponents(
@@ -527,12 +525,12 @@ class MemberAssembly:
             clustering,
         )
         stalls = StallMonitor(monitored, config.tick_seconds)
-        actions = self._host_environment.automatic_actions
+        actions = self._host.automatic_actions
         options = LeadershipOptions(config.slow_disk_leader_transfer, config.avoid_leadership)
         SlowDiskMonitor(clock.seconds, consensus.node, clustering, stalls, actions, options)
         if config.avoid_leadership:
             LeadershipAvoidance(clock.seconds, consensus.node, clustering, actions)
-        monitoring = Monitoring(self._host_environment, self.disk, state, storage, consensus, stalls)
+        monitoring = Monitoring(self._host, self.disk, state, storage, consensus, stalls)
         monitoring.watch_space(config, housekeeping)
         monitoring.handle_damage(config, self._failure_signal)
         periodic += monitoring.periodic_tasks
@@ -551,7 +549,7 @@ class MemberAssembly:
             root_password_setup=self._build_root_password_setup(state, consensus),
             periodic_tasks=periodic,
             failure_signal=self._failure_signal,
-            on_fatal_error=self._host_environment.on_failure,
+            on_fatal_error=self._host.on_failure,
         )
 
     def _build_root_password_setup(
@@ -560,7 +558,7 @@ class MemberAssembly:
         password = self._config.root_password
         assert password or not self._config.root_password_file, "the file is read before the member opens"
         return RootPasswordSetup(
-            self._host_environment.clock,
+            self._host.clock,
             state.auth,
             consensus.intake,
             consensus.clustering.capabilities,
@@ -568,14 +566,14 @@ class MemberAssembly:
         )
 
     def _read_unarchived_entries(self) -> Sequence[Entry]:
-        if self._host_environment.backups is None:
+        if self._host.backups is None:
             return ()
         from twistedetcd.backup.service import read_unarchived_entries  # see `optional_modules`
 
         return read_unarchived_entries(self.disk.directory, self.disk.read_earlier_entries)
 
     def _build_backup_service(self, earlier_entries: Sequence[Entry]) -> BackupService | None:
-        environment = self._host_environment.backups
+        environment = self._host.backups
         if environment is None:
             return None
         from twistedetcd.backup.service import BackupService  # see `optional_modules`
@@ -587,7 +585,7 @@ class MemberAssembly:
     def _build_auto_membership(
         self, consensus: ConsensusComponents, records: PeerRecords
     ) -> AutoMembership | None:
-        config, host = self._config, self._host_environment
+        config, host = self._config, self._host
         if config.initial_cluster_state != "auto":
             return None
         from twistedetcd.server.auto.leader import LeaderContext  # see `optional_modules`
@@ -626,7 +624,7 @@ class MemberAssembly:
             storage.snapshot_transfer.report_damage,
         )
         corruption = CorruptionChecker(
-            self._host_environment.clock,
+            self._host.clock,
             store,
             consensus.node.reads,
             clustering.peers,
@@ -642,7 +640,7 @@ class MemberAssembly:
         return corruption
 
     def _build_grpc_methods(self, identity: Identity, links: Sequence[ICallLink]) -> Mapping[bytes, Method]:
-        config, host = self._config, self._host_environment
+        config, host = self._config, self._host
         fragment_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         return methods(
             self.member,
@@ -657,7 +655,7 @@ class MemberAssembly:
         )
 
     def _load_revision_times(self) -> RevisionTimes:
-        host, path = self._host_environment, DataDirectory(self._config.data_dir).revision_times_path
+        host, path = self._host, DataDirectory(self._config.data_dir).revision_times_path
         journal = RotatingRecordFile(host.files, path, JOURNAL_RECORD_STRUCT.size, INDEXED_REVISIONS_MAX)
         return RevisionTimes(
             host.wall_clock,
@@ -669,7 +667,7 @@ class MemberAssembly:
     def _build_defragmentation(
         self, writers: BackendWriters, snapshot_transfer: SnapshotTransfer, compactions: CompactionQueue
     ) -> Defragmentation:
-        host, disk = self._host_environment, self.disk
+        host, disk = self._host, self.disk
         return Defragmentation(
             backend=disk.backend,
             pending=disk.pending,
@@ -689,12 +687,12 @@ class MemberAssembly:
     def _build_token_provider(self) -> Tokens:
         signed = self._config.signed_tokens
         if signed is None:
-            return SimpleTokens(self.member, self._config.auth_token_ttl, self._host_environment.randrange)
-        return SignedTokens(self.member, signed, self._host_environment.wall_clock)
+            return SimpleTokens(self.member, self._config.auth_token_ttl, self._host.randrange)
+        return SignedTokens(self.member, signed, self._host.wall_clock)
 
     def _build_call_interceptors(self, identity: Identity) -> list[ICallLink]:
         """Return the call interceptors, outermost first, so that rate-limited calls are audited too."""
-        host, per_second = self._host_environment, self._config.user_requests_per_second
+        host, per_second = self._host, self._config.user_requests_per_second
         links = [factory(self.member, identity) for factory in host.call_interceptors]
         if host.audit is not None:
             links.append(Audit(JSONLines(host.audit), identity, host.wall_clock, host.clock.seconds))

@@ -32,11 +32,7 @@ from twistedetcd.server.coordination.applier_activation import ApplierActivation
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
 from twistedetcd.server.coordination.clustering import Clustering, CoordinationComponents, Timeouts
-from twistedetcd.server.coordination.etcd_members import (
-    PROPOSAL_REJECTED_RPC,
-    GoEtcdGuard,
-    handle_rejection_rpc,
-)
+from twistedetcd.server.coordination.etcd_members import GoEtcdGuard, handle_rejection_rpc
 from twistedetcd.server.coordination.etcd_replication import GoEtcdReplicationGuard
 from twistedetcd.server.coordination.fast_failover import FastFailover, LeaderConnection
 from twistedetcd.server.coordination.local_role import LocalRole
@@ -48,6 +44,7 @@ from twistedetcd.server.coordination.survey import VoterSurvey
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
 from twistedetcd.server.coordination.versions import VersionMonitor, has_unapplied_version
+from twistedetcd.server.messaging.peer_rpcs import PROPOSAL_REJECTED_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.rpc import RPCDispatcher
@@ -114,7 +111,7 @@ class CoordinationAssembly:
         overload_rejections: OverloadRejections,
     ) -> None:
         self._config = config
-        self._host_environment = host
+        self._host = host
         self._cluster = cluster = disk.cluster
         self._raft = raft
         self._timeouts = Timeouts(config.request_timeout_seconds, config.election_timeout_ms / 1000)
@@ -162,7 +159,7 @@ class CoordinationAssembly:
         origins: PeerOrigins,
     ) -> RaftNodePeers:
         """Build what the raft node sends through."""
-        host = self._host_environment
+        host = self._host
         guard = GoEtcdReplicationGuard(self.go_etcd_guard, self._capabilities, apply_loop, trimmer)
         snapshots = SnapshotSender(
             host.clock, host.transport, self._peers, self._raft, snapshot_transfer, self._log_holds, turn.wake
@@ -174,9 +171,9 @@ class CoordinationAssembly:
 
     def build_clustering(self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember) -> Clustering:
         """Build the components that act on the raft node, and subscribe them to it."""
-        clock, cluster, peers, intake = self._host_environment.clock, self._cluster, self._peers, node.intake
+        clock, cluster, peers, intake = self._host.clock, self._cluster, self._peers, node.intake
         guard = self.go_etcd_guard
-        peers.rpc.handlers[PROPOSAL_REJECTED_RPC] = partial(handle_rejection_rpc, node.writes)
+        peers.rpc.handlers[PROPOSAL_REJECTED_RPC.name] = partial(handle_rejection_rpc, node.writes)
         versions = self._build_version_monitor(node)
         appliers = ApplierNegotiation(
             clock, cluster, node.raft.id, local.appliers, peers, intake.propose_as_leader, guard.may_be_etcd
@@ -229,7 +226,7 @@ class CoordinationAssembly:
     def _build_version_monitor(self, node: RaftNode) -> VersionMonitor:
         config = self._config
         return VersionMonitor(
-            self._host_environment.clock,
+            self._host.clock,
             self._cluster,
             node.raft.id,
             ETCD_VERSION if config.advertise_etcd_version == "auto" else str(NEWEST_SERVER_VERSION),
@@ -266,14 +263,14 @@ class CoordinationAssembly:
         if not self._config.initial_election_tick_advance:
             return None
         return ElectionTickAdvancer(
-            self._host_environment.clock,
+            self._host.clock,
             lambda: len(self._peers.connected()) - 1,
             lambda: node.raft.lead != NO_MEMBER,
             node.advance_election_ticks,
         )
 
     def _load_saved_capabilities(self) -> SavedCapabilities:
-        host, path = self._host_environment, DataDirectory(self._config.data_dir).capabilities_path
+        host, path = self._host, DataDirectory(self._config.data_dir).capabilities_path
         # The writer is a single thread, which keeps successive saves in order.
         return SavedCapabilities(
             read_file(host.files, path),

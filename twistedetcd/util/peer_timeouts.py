@@ -1,4 +1,9 @@
-"""Timeouts between members follow ``--election-timeout``, which operators raise for distant members."""
+"""
+Scales a timeout between members with ``--election-timeout``, which operators raise for distant members.
+
+Joining a cluster and the peer RPCs on which leadership depends use this. Most peer RPCs have a fixed timeout
+instead; ``server/messaging/peer_rpcs.py`` says which.
+"""
 
 from __future__ import annotations
 

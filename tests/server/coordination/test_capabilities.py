@@ -14,12 +14,12 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError, NotCapableError, TimeoutError, UnsupportedError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.coordination.capabilities import (
-    CAPABILITIES_RPC,
     CAPABILITY_POLL_SECONDS,
     RECONNECTION_POLL_SECONDS,
     Capabilities,
     SavedCapabilities,
 )
+from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC
 
 KIND = kinds.DOWNGRADE_INFO_SET
 FIRST_RELEASE_REPLY = UnsupportedError("this member does not answer 'capabilities'")
@@ -38,7 +38,7 @@ class FakePeers:
     def active_since(self, member):
         return None if isinstance(self.replies[member], TimeoutError) else 0.0
 
-    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+    def ask(self, member: int, kind, body: bytes) -> Deferred[bytes]:
         assert kind == CAPABILITIES_RPC
         reply = self.replies[member]
         if isinstance(reply, Deferred):
@@ -62,7 +62,7 @@ class CapabilitiesTests(SynchronousTestCase):
     def restart(self):
         saved = SavedCapabilities(self.saved[-1], lambda content: succeed(self.saved.append(content)))
         self.capabilities = Capabilities(self.clock, self.cluster, 1, self.peers, saved)
-        self.all_capabilities = self.successResultOf(self.peers.rpc.handlers[CAPABILITIES_RPC](b""))
+        self.all_capabilities = self.successResultOf(self.peers.rpc.handlers[CAPABILITIES_RPC.name](b""))
 
     def check_and_wait(self, silently_misapplied: bool = False) -> Deferred[None]:
         checked = self.capabilities.check(KIND, silently_misapplied)

@@ -11,11 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from twistedetcd.errors import TimeoutError, UnsupportedError
-from twistedetcd.server.coordination.clocks import (
-    DRIFT_CHECK_INTERVAL_SECONDS,
-    WALL_CLOCK_RPC,
-    ClockDriftMonitor,
-)
+from twistedetcd.server.coordination.clocks import DRIFT_CHECK_INTERVAL_SECONDS, ClockDriftMonitor
+from twistedetcd.server.messaging.peer_rpcs import WALL_CLOCK_RPC
 from twistedetcd.server.warnings.warning_list import WarningList
 
 UNIX_TIME = 1.7e9
@@ -32,12 +29,12 @@ class FakePeers:
         self.latency_seconds = 0.0
         self.error: Exception | None = None
 
-    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+    def ask(self, member: int, kind, body: bytes) -> Deferred[bytes]:
         if self.error is not None:
             return fail(self.error)
         assert self.other is not None
         done: Deferred[bytes] = Deferred()
-        handler = self.other.handlers[kind]
+        handler = self.other.handlers[kind.name]
         delay = self.latency_seconds
         self._clock.callLater(delay, lambda: handler(body).addCallback(self._send_response, done))
         return done
@@ -106,4 +103,4 @@ class ClocksTests(SynchronousTestCase):
         self.clock.pump([DRIFT_CHECK_INTERVAL_SECONDS, 0, 0])
         self.clocks.stop()
         self.assertEqual(["5s"], [one.log_fields["clock_drift"] for one in self.clocks.warnings()])
-        self.assertEqual(8, len(self.successResultOf(self.peers.other.handlers[WALL_CLOCK_RPC](b""))))
+        self.assertEqual(8, len(self.successResultOf(self.peers.other.handlers[WALL_CLOCK_RPC.name](b""))))

@@ -26,7 +26,7 @@ class FakePeers:
         self.handlers: dict[str, Any] = {}
         self.replies: dict[int, Any] = {}
 
-    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+    def ask(self, member: int, kind, body: bytes) -> Deferred[bytes]:
         reply = self.replies.get(member, TimeoutError())
         return fail(reply) if isinstance(reply, EtcdError) else succeed(reply)
 

@@ -49,7 +49,13 @@ from twistedetcd.server.coordination.notes import NoteKeeper
 from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.messaging import rpc, snapshot_sender
-from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
+from twistedetcd.server.messaging.peer_rpcs import (
+    PROMOTE_RPC,
+    SHUTDOWN_NOTICE_RPC,
+    TIME_TO_LIVE_RPC,
+    VERSION_RPC,
+)
+from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.receiver import LARGE_PROPOSAL_BYTES_MIN, PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import (
@@ -445,7 +451,9 @@ class PeerRPCTests(PeersCase):
     def test_peer_rpc_returns_its_handlers_response_or_an_error(self) -> None:
         self.peers.rpc.handlers["echo"] = succeed
         self.assertEqual(b"a", self.successResultOf(self.receiver.answer(ONE, "echo", b"a")))
-        self.assertEqual(b"b", self.successResultOf(self.peers.rpc.ask(SELF, "echo", b"b", 1.0)))
+        self.assertEqual(
+            b"b", self.successResultOf(self.peers.rpc.ask(SELF, VERSION_RPC._replace(name="echo"), b"b"))
+        )
 
         def refusing(body: bytes) -> Deferred[bytes]:
             raise LeaseNotFoundError
@@ -457,13 +465,13 @@ class PeerRPCTests(PeersCase):
         self.failureResultOf(self.receiver.answer(ONE, "echo", b""), StoppedError)
 
     def test_leader_rpc_waits_until_a_leader_is_known(self) -> None:
-        response = self.peers.rpc.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
         self.clock.pump([0.1] * 5)
         self.assertEqual([], self.transport.rpcs)
         self.node.lead = TWO
         self.clock.advance(0.1)
         [(member, kind, body, _, rpc)] = self.transport.rpcs
-        self.assertEqual((TWO, "lease", b"7"), (member, kind, body))
+        self.assertEqual((TWO, TIME_TO_LIVE_RPC.name, b"7"), (member, kind, body))
         rpc.callback(b"60")
         self.assertEqual(b"60", self.successResultOf(response))
 
@@ -477,14 +485,14 @@ class PeerRPCTests(PeersCase):
     def test_leaving_peer_counts_as_disconnected_until_it_reconnects(self) -> None:
         since = {ONE: 1.0, TWO: 2.0}
         self.patch(self.transport, "active_since", since.get)
-        self.assertEqual(b"", self.successResultOf(self.receiver.answer(ONE, SHUTDOWN_NOTICE_RPC, b"")))
+        self.assertEqual(b"", self.successResultOf(self.receiver.answer(ONE, SHUTDOWN_NOTICE_RPC.name, b"")))
         self.assertEqual(({SELF, TWO}, 1.0), (self.peers.connected(), self.peers.active_since(ONE)))
         since[ONE] = 3.0
         self.assertEqual({SELF, ONE, TWO}, self.peers.connected())
 
     def test_leader_rpc_is_retried_only_after_transient_errors(self) -> None:
         self.node.lead = ONE
-        response = self.peers.rpc.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
         for number, error in enumerate((NoLeaderError(), NotPrimaryError(), TimeoutError(), StoppedError())):
             self.transport.rpcs[number][-1].errback(error)
             self.assertNoResult(response)
@@ -497,7 +505,7 @@ class PeerRPCTests(PeersCase):
     def test_transient_rpc_errors_are_recognized_by_their_message(self) -> None:
         """Only an error's code and message cross the network."""
         self.node.lead = ONE
-        response = self.peers.rpc.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
         self.transport.rpcs[0][-1].errback(EtcdError(NoLeaderError.message))
         self.clock.advance(0.1)
         self.assertEqual(2, len(self.transport.rpcs))
@@ -506,19 +514,19 @@ class PeerRPCTests(PeersCase):
 
     def test_at_most_once_rpc_is_not_retried_after_a_timeout(self) -> None:
         self.node.lead = ONE
-        response = self.peers.rpc.call_leader("promote", b"7", at_most_once=True)
+        response = self.peers.rpc.call_leader(PROMOTE_RPC, b"7")
         self.assertEqual(TIMEOUT_SECONDS, self.transport.rpcs[0][3])
         self.transport.rpcs[0][-1].errback(TimeoutError())
         self.failureResultOf(response, TimeoutError)
 
     def test_leader_rpc_fails_at_the_request_timeout_without_a_leader(self) -> None:
-        response = self.peers.rpc.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
         self.clock.pump([0.1] * 80)
         self.failureResultOf(response, NoLeaderError)
 
     def test_leader_rpc_reports_no_leader_rather_than_an_earlier_timeout(self) -> None:
         self.node.lead = ONE
-        response = self.peers.rpc.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
         self.transport.rpcs[0][-1].errback(TimeoutError())
         self.node.lead = 0
         self.clock.pump([0.1] * 80)
@@ -531,8 +539,8 @@ class PeerRPCTests(PeersCase):
 
     def test_leader_rpcs_beyond_the_limit_fail_with_too_many_requests(self) -> None:
         self.patch(rpc, "LEADER_RPCS_IN_FLIGHT_MAX", 2)
-        waiting = [self.peers.rpc.call_leader("lease", b"7") for _ in range(2)]
-        self.failureResultOf(self.peers.rpc.call_leader("lease", b"7"), TooManyRequestsError)
+        waiting = [self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7") for _ in range(2)]
+        self.failureResultOf(self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7"), TooManyRequestsError)
         self.assertEqual({"leader_queries": 1}, self.peers.rpc.overload_rejections.counts)
         self.peers.stop()
         self.clock.advance(0.1)
@@ -541,6 +549,6 @@ class PeerRPCTests(PeersCase):
 
     def test_leader_handles_its_own_rpc_without_the_transport(self) -> None:
         self.node.lead = SELF
-        self.peers.rpc.handlers["lease"] = lambda body: fail(LeaseNotFoundError())
-        self.failureResultOf(self.peers.rpc.call_leader("lease", b"7"), LeaseNotFoundError)
+        self.peers.rpc.handlers[TIME_TO_LIVE_RPC.name] = lambda body: fail(LeaseNotFoundError())
+        self.failureResultOf(self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7"), LeaseNotFoundError)
         self.assertEqual([], self.transport.rpcs)

@@ -11,7 +11,6 @@ from twisted.web.http import Request
 
 from twistedetcd import errors
 from twistedetcd.api.http.page import Page, error, respond_when_body_ready
-from twistedetcd.api.rpc.lease import TIME_TO_LIVE_RPC
 from twistedetcd.api.security.identity import Tokens
 from twistedetcd.auth.store import ANONYMOUS
 from twistedetcd.pb.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
@@ -21,10 +20,9 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseTimeToLiveResponse,
 )
-from twistedetcd.server.coordination.membership import PROMOTE_RPC
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
-from twistedetcd.server.leases.forwarding import RENEW_RPC
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.messaging.peer_rpcs import PROMOTE_RPC, RENEW_RPC, TIME_TO_LIVE_RPC
 
 IN_FLIGHT_REQUESTS_MAX = 1000
 """Maximum requests in flight per endpoint, including those whose connection has closed."""
@@ -90,7 +88,7 @@ class _LeaseRenewPage(_PeerRPCPage):
     async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         lease = LeaseKeepAliveRequest.FromString(body).ID
         ttl = int.from_bytes(
-            await self._call_peer_rpc(RENEW_RPC, lease.to_bytes(8, signed=True)), signed=True
+            await self._call_peer_rpc(RENEW_RPC.name, lease.to_bytes(8, signed=True)), signed=True
         )
         if ttl <= 0:
             raise errors.LeaseNotFoundError
@@ -103,7 +101,7 @@ class _LeaseTimeToLivePage(_PeerRPCPage):
     async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         ttl_request = LeaseInternalRequest.FromString(body).LeaseTimeToLiveRequest
         response = LeaseTimeToLiveResponse.FromString(
-            await self._call_peer_rpc(TIME_TO_LIVE_RPC, ttl_request.SerializeToString())
+            await self._call_peer_rpc(TIME_TO_LIVE_RPC.name, ttl_request.SerializeToString())
         )
         if not response.grantedTTL:
             raise errors.LeaseNotFoundError
@@ -133,7 +131,7 @@ class _MemberPromotePage(_PeerRPCPage):
 
     def __init__(self, member: EtcdServer, tokens: Tokens) -> None:
         super().__init__(member)
-        self._token_provider = tokens
+        self._tokens = tokens
 
     def serves(self, path: bytes) -> bool:
         return path.startswith(self.path)
@@ -145,11 +143,11 @@ class _MemberPromotePage(_PeerRPCPage):
         token = request.getHeader(b"Authorization")
         await self._member.reads.wait_for_read_index()
         if self._member.auth.enabled:
-            caller = self._token_provider.caller(token.decode("latin-1")) if token else ANONYMOUS
+            caller = self._tokens.caller(token.decode("latin-1")) if token else ANONYMOUS
             if caller is None:
                 raise errors.InvalidAuthTokenError
             self._member.auth.check_root_role(caller)
-        return await self._call_peer_rpc(PROMOTE_RPC, int(member_id).to_bytes(8))
+        return await self._call_peer_rpc(PROMOTE_RPC.name, int(member_id).to_bytes(8))
 
 
 def peer_rpc_endpoints(member: EtcdServer, tokens: Tokens) -> list[Page]:

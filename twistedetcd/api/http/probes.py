@@ -117,9 +117,9 @@ class HealthPage(Page):
 
     path = b"/health"
 
-    def __init__(self, member: EtcdServer, results: ProbeResultCollector) -> None:
+    def __init__(self, member: EtcdServer, probe_results: ProbeResultCollector) -> None:
         super().__init__(member)
-        self._probe_results = results
+        self._probe_results = probe_results
 
     def get(self, request: Request) -> int:
         return respond_when_body_ready(request, Deferred.fromCoroutine(self._build_response_body(request)))
@@ -154,13 +154,19 @@ class HealthChecksPage(Page):
     """An endpoint ``/<name>`` that requires all its checks to pass. ``/<name>/<check>`` runs just one."""
 
     def __init__(
-        self, member: EtcdServer, results: ProbeResultCollector, name: str, checks: Sequence[str]
+        self,
+        member: EtcdServer,
+        probe_results: ProbeResultCollector,
+        endpoint_name: str,
+        checks: Sequence[str],
     ) -> None:
         super().__init__(member)
-        self.path = b"/" + name.encode()
-        self._probe_results = results
-        self._endpoint_name = name
-        self._check_names_by_path = {b"/%s/%s" % (name.encode(), check.encode()): check for check in checks}
+        self.path = b"/" + endpoint_name.encode()
+        self._probe_results = probe_results
+        self._endpoint_name = endpoint_name
+        self._check_names_by_path = {
+            b"/%s/%s" % (endpoint_name.encode(), check.encode()): check for check in checks
+        }
 
     def serves(self, path: bytes) -> bool:
         return path == self.path or path in self._check_names_by_path

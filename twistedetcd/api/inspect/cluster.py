@@ -17,10 +17,14 @@ from twistedetcd.pb import inspect_pb2 as pb
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.messaging.peer_rpcs import (
+    OVERVIEW_RPC,
+    TOP_CLIENTS_RPC,
+    TRAFFIC_SAMPLE_SECONDS,
+    WARNINGS_RPC,
+    PeerRPCKind,
+)
 
-MEMBER_OVERVIEW_RPC, TOP_CLIENTS_RPC, WARNINGS_RPC = "overview", "top", "warnings"
-TRAFFIC_SAMPLE_SECONDS = 1.0
-PEER_RESPONSE_TIMEOUT_SECONDS = 1.0
 IN_FLIGHT_CALLS_MAX = 32
 """Maximum concurrent cluster-wide Inspect calls, so that they cannot crowd out lease peer RPCs."""
 
@@ -28,14 +32,14 @@ IN_FLIGHT_CALLS_MAX = 32
 class ClusterInspectionAPI:
     """Handles the Inspect service's cluster-wide RPCs: Overview (member status), Top and Warnings."""
 
-    def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
+    def __init__(self, member: EtcdServer, client_traffic: ClientTraffic) -> None:
         self._member = member
-        self._client_traffic = clients
+        self._client_traffic = client_traffic
         self._in_flight_call_count = 0
-        self._peer_transport = member.clustering.peers
-        self._peer_transport.rpc.handlers[MEMBER_OVERVIEW_RPC] = self._encode_local_overview
-        self._peer_transport.rpc.handlers[TOP_CLIENTS_RPC] = self._sample_local_top_clients
-        self._peer_transport.rpc.handlers[WARNINGS_RPC] = self._encode_local_warnings
+        self._peers = member.clustering.peers
+        self._peers.rpc.handlers[OVERVIEW_RPC.name] = self._encode_local_overview
+        self._peers.rpc.handlers[TOP_CLIENTS_RPC.name] = self._sample_local_top_clients
+        self._peers.rpc.handlers[WARNINGS_RPC.name] = self._encode_local_warnings
 
     def methods(self) -> dict[str, Method]:
         return {
@@ -52,12 +56,12 @@ class ClusterInspectionAPI:
 
         return build_unary_method(self._member, request, handle)
 
-    async def _call_all_members(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
+    async def _call_all_members(self, kind: PeerRPCKind) -> list[tuple[Member, tuple[bool, Any]]]:
         """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
         if self._in_flight_call_count >= IN_FLIGHT_CALLS_MAX:
             raise self._member.overload_rejections.refuse("cluster_inspections")
         members = sorted(self._member.cluster.members, key=lambda member: member.name)
-        requests = [self._peer_transport.rpc.ask(member.id, kind, b"", seconds) for member in members]
+        requests = [self._peers.rpc.ask(member.id, kind, b"") for member in members]
         self._in_flight_call_count += 1
         results = await DeferredList(requests, consumeErrors=True)
         self._in_flight_call_count -= 1
@@ -68,7 +72,7 @@ class ClusterInspectionAPI:
         return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
 
     async def _gather_cluster_overview(self) -> bytes:
-        results = await self._call_all_members(MEMBER_OVERVIEW_RPC, PEER_RESPONSE_TIMEOUT_SECONDS)
+        results = await self._call_all_members(OVERVIEW_RPC)
         response = pb.OverviewResponse(
             leader=self._member.node.raft.lead,
             alarms=self._member.alarms.active(),
@@ -87,14 +91,12 @@ class ClusterInspectionAPI:
     def _describe_silence(self, member: Member, failure: Failure) -> str:
         """Return why a member did not respond; empty if it is connected and only lacks the peer RPC."""
         if _is_unimplemented_error(failure.value):
-            return "" if self._peer_transport.is_connected(member.id) else "no response"
+            return "" if self._peers.is_connected(member.id) else "no response"
         return failure.getErrorMessage() or "no response"
 
     async def _gather_cluster_warnings(self) -> bytes:
         response = pb.WarningsResponse()
-        for member, (responded, result) in await self._call_all_members(
-            WARNINGS_RPC, PEER_RESPONSE_TIMEOUT_SECONDS
-        ):
+        for member, (responded, result) in await self._call_all_members(WARNINGS_RPC):
             row = response.members.add(ID=member.id, name=member.name, is_learner=member.is_learner)
             if responded:
                 row.MergeFromString(result)
@@ -123,9 +125,7 @@ class ClusterInspectionAPI:
 
     async def _gather_cluster_top_clients(self) -> bytes:
         response = pb.TopResponse()
-        for member, (responded, result) in await self._call_all_members(
-            TOP_CLIENTS_RPC, TRAFFIC_SAMPLE_SECONDS + PEER_RESPONSE_TIMEOUT_SECONDS
-        ):
+        for member, (responded, result) in await self._call_all_members(TOP_CLIENTS_RPC):
             if responded:
                 response.MergeFromString(result)
             else:
@@ -150,7 +150,7 @@ class ClusterInspectionAPI:
             sampled.errback(error)
 
         timer = member.clock.callLater(TRAFFIC_SAMPLE_SECONDS, report)
-        member.streams.add(abort_sampling, TOP_CLIENTS_RPC, False)
+        member.streams.add(abort_sampling, TOP_CLIENTS_RPC.name, False)
         return sampled
 
 

@@ -45,11 +45,11 @@ class AuthAPI:
 
     _log = Logger()
 
-    def __init__(self, member: EtcdServer, access: Access, passwords: Passwords) -> None:
+    def __init__(self, member: EtcdServer, access: Access, password_hasher: Passwords) -> None:
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._auth_store = member.auth
-        self._password_hasher = passwords
+        self._password_hasher = password_hasher
         self._permission_grant_lock = DeferredLock()
 
     def methods(self) -> dict[str, Method]:
@@ -112,7 +112,7 @@ class AuthAPI:
                 raise AuthNotEnabledError
             revision = self._auth_store.revision
             await self._check_password(call, name, password)
-            response = await self._authorizer.identity.tokens.log_in(name, call)
+            response = await self._access.identity.tokens.log_in(name, call)
             if revision == self._auth_store.revision:
                 return response
             # The password may have been changed since it was checked.
@@ -139,7 +139,7 @@ class AuthAPI:
         """Propose an auth change. While auth is disabled, first check that all members support it."""
         kinds.check_auth_name_limits(kind, request)
         if self._auth_store.enabled:
-            self._authorizer.propose(kind, raw, request, call)
+            self._access.propose(kind, raw, request, call)
         else:
             respond_from_deferred(
                 call, Deferred.fromCoroutine(self._propose_if_members_support(kind, call, raw, request))
@@ -152,7 +152,7 @@ class AuthAPI:
         if call.done:
             raise CancelledError  # while the member waited for its peers
         reply = DeferredWaiter(call)
-        self._authorizer.propose(kind, raw, request, call, reply)
+        self._access.propose(kind, raw, request, call, reply)
         return await reply.response
 
     def _grant_permission(self, call: ServerCall, raw: bytes, request: Any) -> None:
@@ -160,7 +160,7 @@ class AuthAPI:
             checked = partial(
                 self._permission_grant_lock.run, self._grant_permission_with_go_members, call, raw, request
             )
-            self._authorizer.require_root(call, lambda: respond_from_deferred(call, checked()))
+            self._access.require_root(call, lambda: respond_from_deferred(call, checked()))
         else:
             self._propose_auth_change(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
 
@@ -205,7 +205,7 @@ class AuthAPI:
 
     def _authorize_and_hash_password(self, kind: str, call: ServerCall, request: Any) -> None:
         check_password_length(request.password)
-        self._authorizer.require_root(call, lambda: self._hash_password_and_propose(kind, call, request))
+        self._access.require_root(call, lambda: self._hash_password_and_propose(kind, call, request))
 
     def _hash_password_and_propose(self, kind: str, call: ServerCall, request: Any) -> None:
         def on_password_hashed(password_hash: bytes) -> None:
@@ -229,7 +229,7 @@ class AuthAPI:
             member = self._member
             await member.reads.wait_for_read_index()
             if self._auth_store.enabled and not is_public():
-                check(self._authorizer.identity.caller(call), request)
+                check(self._access.identity.caller(call), request)
             header = member.header.field(member.store.revision, member.applied_term)
             return header + read(request).SerializeToString()
 

@@ -54,7 +54,7 @@ class KV:
 
     def __init__(self, member: EtcdServer, access: Access, txn_operations_max: int) -> None:
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._auth_store = access.auth
         self._intake = member.intake
         self._reads = member.reads
@@ -87,7 +87,7 @@ class KV:
                 check_put(request)
                 raw = encode_canonically(request)
             if self._auth_store.enabled:
-                self._authorizer.propose(kinds.PUT, raw, request, call)
+                self._access.propose(kinds.PUT, raw, request, call)
             else:
                 self._intake.propose(kinds.PUT, raw, request, call)
         except EtcdError as error:
@@ -121,7 +121,7 @@ class KV:
                 self._admit_serializable_read(
                     RANGE,
                     call,
-                    lambda caller: self._authorizer.permissions.check_range(caller, request),
+                    lambda caller: self._access.permissions.check_range(caller, request),
                     partial(self._execute_range_in_slices, request),
                     [request],
                 )
@@ -169,12 +169,12 @@ class KV:
             fail_with_etcd_error(call, error)
             self._durations.record_serializable_read(kind, False, began, self._clock.seconds)
 
-        self._authorizer.admit(call, check, serve, refuse)
+        self._access.admit(call, check, serve, refuse)
 
     def _authorize_read(self, call: ServerCall, check: PermissionCheck) -> Caller | None:
         """Authorize a read and return its user; if permission is denied, fail the call and return `None`."""
         try:
-            return self._authorizer.check(call, check)
+            return self._access.check(call, check)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
             return None
@@ -188,14 +188,14 @@ class KV:
     ) -> ReadOutcome:
         if caller is None:
             return serve_sliced_read(self._member, call, read, requests)
-        fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, caller.revision
+        fail_if_auth_changed, revision = self._access.fail_if_auth_changed, caller.revision
         return serve_sliced_read(self._member, call, lambda: fail_if_auth_changed(read(), revision), requests)
 
     def _serve_range(self, call: ServerCall, request: RangeRequest) -> ReadOutcome:
         caller = None
         if self._auth_store.enabled:
             caller = self._authorize_read(
-                call, lambda caller: self._authorizer.permissions.check_range(caller, request)
+                call, lambda caller: self._access.permissions.check_range(caller, request)
             )
             if caller is None:
                 return False
@@ -216,7 +216,7 @@ class KV:
 
     def delete_range(self, call: ServerCall, raw: bytes, request: DeleteRangeRequest) -> None:
         check_delete_range(request)
-        self._authorizer.propose(kinds.DELETE_RANGE, raw, request, call)
+        self._access.propose(kinds.DELETE_RANGE, raw, request, call)
 
     def txn(self, call: ServerCall, raw: bytes, request: TxnRequest) -> None:
         transaction = (
@@ -232,7 +232,7 @@ class KV:
         if txn.is_read_only(transaction):
             self._start_read_only_txn(call, transaction)
         else:
-            self._authorizer.propose(
+            self._access.propose(
                 kinds.TXN, encode_canonically(request, txn.is_flat(transaction)), transaction, call
             )
 
@@ -241,16 +241,16 @@ class KV:
         pace = SliceBudget()
         transaction = yield from txn.unpack_txn_in_slices(request, pace, self._txn_operations_max)
         yield from check_txn_in_slices(transaction, self._txn_operations_max, pace)
-        check = yield from self._authorizer.prepare_txn_check(call, transaction, pace)
+        check = yield from self._access.prepare_txn_check(call, transaction, pace)
         if txn.is_read_only(transaction):
             return partial(self._start_read_only_txn, call, transaction, check)
         raw = encode_canonically(request, txn.is_flat(transaction))
-        return partial(self._authorizer.propose, kinds.TXN, raw, transaction, call, check=check)
+        return partial(self._access.propose, kinds.TXN, raw, transaction, call, check=check)
 
     def _start_read_only_txn(
         self, call: ServerCall, transaction: Transaction, check: PermissionCheck | None = None
     ) -> None:
-        check = check or partial(self._authorizer.permissions.check_txn, transaction=transaction)
+        check = check or partial(self._access.permissions.check_txn, transaction=transaction)
         if not txn.is_serializable(transaction):
             self._reads.add(
                 ReadKind.READ_ONLY_TXN, partial(self._serve_read_only_txn, check), call, transaction
@@ -300,7 +300,7 @@ class KV:
         waiter: Any = call
         if request.physical:
             waiter = CallbackWaiter(call, lambda response: self._respond_when_compacted(call, response))
-        self._authorizer.propose(kinds.COMPACTION, raw, request, call, waiter)
+        self._access.propose(kinds.COMPACTION, raw, request, call, waiter)
 
     def _respond_when_compacted(self, call: ServerCall, response: bytes) -> None:
         compacted = self._member.compactions.when_idle()

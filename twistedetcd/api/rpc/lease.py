@@ -36,10 +36,8 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.messaging.peer_rpcs import TIME_TO_LIVE_RPC
 from twistedetcd.util.work import SLICE_KEYS
-
-TIME_TO_LIVE_RPC = "lease-ttl"
-"""Peer RPC that forwards LeaseTimeToLive to the leader. Its response has no header."""
 
 _ATTACHED_KEYS_TAG = b"\x2a"  # LeaseTimeToLiveResponse 5
 
@@ -49,9 +47,9 @@ class LeaseAPI:
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._lease_manager = member.leases
-        member.clustering.peers.rpc.handlers[TIME_TO_LIVE_RPC] = self._serve_forwarded_time_to_live
+        member.clustering.peers.rpc.handlers[TIME_TO_LIVE_RPC.name] = self._serve_forwarded_time_to_live
 
     def methods(self) -> dict[str, Method]:
         member = self._member
@@ -68,10 +66,10 @@ class LeaseAPI:
         if not request.ID:
             request.ID = self._member.intake.new_request_id()
             raw = request.SerializeToString()
-        self._authorizer.propose(kinds.LEASE_GRANT, raw, request, call)
+        self._access.propose(kinds.LEASE_GRANT, raw, request, call)
 
     def revoke(self, call: ServerCall, raw: bytes, request: Any) -> None:
-        self._authorizer.propose(kinds.LEASE_REVOKE, raw, request, call)
+        self._access.propose(kinds.LEASE_REVOKE, raw, request, call)
 
     def keep_alive(self, call: ServerCall) -> Receiver:
         metadata = call.request.terms
@@ -82,7 +80,7 @@ class LeaseAPI:
             fail_with_etcd_error(call, error)
             return NULL_RECEIVER
         return KeepAliveStream(
-            call, self._member, self._authorizer, metadata is not None and metadata.require_leader
+            call, self._member, self._access, metadata is not None and metadata.require_leader
         )
 
     def time_to_live(self, call: ServerCall, raw: bytes, request: Any) -> None:
@@ -113,21 +111,19 @@ class LeaseAPI:
             parsed = LeaseTimeToLiveResponse.FromString(response)
         except DecodeError as error:
             raise BadAnswerError from error
-        if self._authorizer.auth.enabled and parsed.keys:
+        if self._access.auth.enabled and parsed.keys:
             await self._member.reads.wait_for_read_index()
-            self._authorizer.check(
-                call, lambda caller: self._authorizer.permissions.check_keys(caller, parsed.keys, READ)
+            self._access.check(
+                call, lambda caller: self._access.permissions.check_keys(caller, parsed.keys, READ)
             )
         return self._encode_response_header() + response
 
     def _serve_time_to_live(self, call: ServerCall, request: Any) -> None:
         try:
-            if self._authorizer.auth.enabled and request.keys:
-                self._authorizer.check(
+            if self._access.auth.enabled and request.keys:
+                self._access.check(
                     call,
-                    lambda caller: self._authorizer.permissions.check_lease_key_access(
-                        caller, request.ID, READ
-                    ),
+                    lambda caller: self._access.permissions.check_lease_key_access(caller, request.ID, READ),
                 )
         except EtcdError as error:
             fail_with_etcd_error(call, error)
@@ -184,10 +180,10 @@ class LeaseAPI:
 
     def leases(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseLeases: lists this member's own leases, without asking the leader."""
-        if not self._authorizer.auth.enabled:
+        if not self._access.auth.enabled:
             serve_sliced_read(self._member, call, partial(self._list_leases_in_slices, None))
             return
-        self._authorizer.admit(
+        self._access.admit(
             call,
             check_authenticated,
             partial(self._serve_lease_list, call),
@@ -195,7 +191,7 @@ class LeaseAPI:
         )
 
     def _serve_lease_list(self, call: ServerCall, caller: Caller | None) -> None:
-        fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, self._authorizer.auth.revision
+        fail_if_auth_changed, revision = self._access.fail_if_auth_changed, self._access.auth.revision
         serve_sliced_read(
             self._member, call, lambda: fail_if_auth_changed(self._list_leases_in_slices(caller), revision)
         )
@@ -203,9 +199,9 @@ class LeaseAPI:
     def _list_leases_in_slices(self, caller: Caller | None) -> Work[list[bytes]]:
         """List the lease IDs. The caller needs read permission on all attached keys."""
         ids = yield from self._lease_manager.lessor.by_expiry()
-        if caller is not None and not self._authorizer.auth.is_root(caller):
+        if caller is not None and not self._access.auth.is_root(caller):
             for count, lease_id in enumerate(ids, 1):
-                self._authorizer.permissions.check_lease_key_access(caller, lease_id, READ)
+                self._access.permissions.check_lease_key_access(caller, lease_id, READ)
                 if count % SLICE_KEYS == 0:
                     yield
         parts = [self._encode_response_header()]

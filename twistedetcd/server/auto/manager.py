@@ -33,10 +33,9 @@ from twistedetcd.server.auto.promotion import NOT_IN_AUTO_MODE, PromotionHandler
 from twistedetcd.server.auto.removal_notices import gather_removal_evidence, must_stop, other_member_urls
 from twistedetcd.server.auto.rivals import RivalWatch
 from twistedetcd.server.auto.seeds import Seeds
+from twistedetcd.server.messaging.peer_rpcs import AUTO_CHANGE_RPC
 from twistedetcd.util.timer import Timer
 
-AUTO_CHANGE_RPC = "auto-change"
-"""The peer RPC that forwards a `ChangeRequest` to the leader."""
 POLL_SECONDS = 1.0
 REFUSED_SECONDS_MAX = 5.0
 """How long a member whose new identity is refused waits for a leader that accepts it."""
@@ -96,7 +95,7 @@ class AutoMembership:
         self._has_served = False
         self._may_serve: Deferred[None] | None = None
         self._had_leader_at = context.clock.seconds()
-        context.peers.rpc.handlers[AUTO_CHANGE_RPC] = lambda body: self._run(self._handle_change(body))
+        context.peers.rpc.handlers[AUTO_CHANGE_RPC.name] = lambda body: self._run(self._handle_change(body))
         context.membership.on_applied.append(context.records.notes.record_change)
 
     def start(self) -> None:
@@ -235,7 +234,7 @@ class AutoMembership:
 
     async def _forward_to_leader(self, body: bytes) -> bytes:
         try:
-            return await self._context.peers.rpc.call_leader(AUTO_CHANGE_RPC, body, at_most_once=True)
+            return await self._context.peers.rpc.call_leader(AUTO_CHANGE_RPC, body)
         except EtcdError as error:
             if error.code is Code.UNIMPLEMENTED:
                 return encode(ChangeResponse(reason=f"{NOT_IN_AUTO_MODE}, or it is Go etcd"))

@@ -14,11 +14,10 @@ from twisted.logger import Logger
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.server.auto.leader import LeaderContext, MustWait
 from twistedetcd.server.auto.seeds import Seeds, derive_member_id
+from twistedetcd.server.messaging.peer_rpcs import AUTO_PROMOTE_RPC
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import routine
 
-AUTO_PROMOTE_RPC = "auto-promote"
-"""Takes the learner's applied index in eight bytes, then its identity.  Returns why it must wait, if so."""
 STABLE_SECONDS_MIN = 10.0
 REQUEST_GAP_SECONDS_MAX = 3.0
 """A longer pause between two requests starts the stable period again."""
@@ -44,7 +43,9 @@ class PromotionHandler:
         self._leader = leader
         self._seeds = seeds
         self._progress_by_learner: dict[int, _Progress] = {}
-        leader.peers.rpc.handlers[AUTO_PROMOTE_RPC] = lambda body: Deferred.fromCoroutine(self._handle(body))
+        leader.peers.rpc.handlers[AUTO_PROMOTE_RPC.name] = lambda body: Deferred.fromCoroutine(
+            self._handle(body)
+        )
 
     async def _handle(self, body: bytes) -> bytes:
         leader = self._leader
@@ -135,7 +136,7 @@ class PromotionRequester:
         body = context.node.applied_index.to_bytes(8, "big") + self._identity.encode()
         self._is_asking = True
         try:
-            response = await context.peers.rpc.call_leader(AUTO_PROMOTE_RPC, body, at_most_once=True)
+            response = await context.peers.rpc.call_leader(AUTO_PROMOTE_RPC, body)
             reason = response.decode(errors="replace")
         except EtcdError as error:
             reason = NOT_IN_AUTO_MODE if error.code is Code.UNIMPLEMENTED else error.message

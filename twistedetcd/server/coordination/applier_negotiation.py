@@ -23,19 +23,12 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
 from twistedetcd.server.coordination.capabilities import has_member_ever_started
+from twistedetcd.server.messaging.peer_rpcs import APPLIERS_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.timer import Timer
 
 APPLIER_POLL_INTERVAL_SECONDS = 2.0
-RPC_TIMEOUT_SECONDS = 1.0
-APPLIERS_RPC = "appliers"
-"""
-The peer RPC that returns a member's configured applier plugins, as text.
-
-The response has `REWRITES_MARKER` only if the request does.  Earlier releases send an empty request, and
-compare the response with their own flag.
-"""
 
 
 def choose_appliers(
@@ -67,12 +60,12 @@ class ApplierNegotiation:
         # A cluster without plugins records no marker, so that it can still be rolled back.
         self._configured_appliers = AgreedAppliers(wanted, rewrites_txn_puts=bool(wanted))
         self._peers = peers
-        self._propose_request = propose
-        self._may_be_go_etcd = may_be_etcd
+        self._propose = propose
+        self._may_be_etcd = may_be_etcd
         self._poll_timer = Timer(clock)
         self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._last_logged_mismatch: tuple[str, list[str]] | None = None
-        peers.rpc.handlers[APPLIERS_RPC] = self._report_configured_appliers
+        peers.rpc.handlers[APPLIERS_RPC.name] = self._report_configured_appliers
 
     def _report_configured_appliers(self, request: bytes) -> Deferred[bytes]:
         configured = self._configured_appliers
@@ -98,7 +91,7 @@ class ApplierNegotiation:
         DeferredList(queries).addCallback(self._handle_applier_responses, others, self._role_change_count)
 
     def _query_member_appliers(self, member_id: int) -> Deferred[AgreedAppliers | None]:
-        response = self._peers.rpc.ask(member_id, APPLIERS_RPC, REWRITES_MARKER.encode(), RPC_TIMEOUT_SECONDS)
+        response = self._peers.rpc.ask(member_id, APPLIERS_RPC, REWRITES_MARKER.encode())
         return response.addCallbacks(
             lambda text: AgreedAppliers.from_text(text.decode()),
             lambda failure: failure.trap(EtcdError) and None,
@@ -115,7 +108,7 @@ class ApplierNegotiation:
         offers = [
             (member.name or f"{member.id:x}", offer)
             for member, (_, offer) in zip(others, results, strict=True)
-            if offer is not None or has_member_ever_started(member) or self._may_be_go_etcd(member)
+            if offer is not None or has_member_ever_started(member) or self._may_be_etcd(member)
         ]
         current, wanted = self._cluster.agreed_appliers, self._configured_appliers
         if current == wanted:
@@ -126,7 +119,7 @@ class ApplierNegotiation:
             return
         request = AppliersSetRequest(appliers=chosen.to_text())
         try:
-            self._propose_request(kinds.APPLIERS_SET, request, None)
+            self._propose(kinds.APPLIERS_SET, request, None)
         except EtcdError as error:  # retried at the next poll
             self._log.debug("failed to propose the applier plugins: {error}", error=error)
 

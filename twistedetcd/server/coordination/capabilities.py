@@ -27,16 +27,14 @@ from twisted.python.failure import Failure
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import Code, EtcdError, NotCapableError
+from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.util.timer import Timer
 
 CAPABILITY_POLL_SECONDS = 2.0
 """Interval at which members of an unknown or older release are asked again."""
 RECONNECTION_POLL_SECONDS = 0.1
 """Interval at which a check asks a disconnected member again, for as long as one RPC may take."""
-CAPABILITIES_RPC = "capabilities"
-"""The peer RPC that returns a member's capabilities, separated by spaces."""
 ETCD_CAPABILITY = "etcd"
 """The capabilities response that the peer transport substitutes for a Go etcd member."""
 
@@ -101,7 +99,7 @@ class Capabilities:
         except ValueError as error:
             self._log.warn("ignoring the damaged capabilities file: {error}", error=str(error))
         encoded = " ".join(sorted(_LOCAL_CAPABILITIES)).encode()
-        peers.rpc.handlers[CAPABILITIES_RPC] = lambda body: succeed(encoded)
+        peers.rpc.handlers[CAPABILITIES_RPC.name] = lambda body: succeed(encoded)
 
     def poll_stale_capabilities(self) -> None:
         """Poll the capabilities of members whose release is unknown or older, until all are up to date."""
@@ -151,7 +149,7 @@ class Capabilities:
 
     async def _await_capabilities(self, member: Member) -> None:
         """Ask a member, and give it time to reconnect if it could block an entry: it may just be upgraded."""
-        deadline = self._clock.seconds() + RPC_TIMEOUT_SECONDS
+        deadline = self._clock.seconds() + CAPABILITIES_RPC.timeout.default_seconds
         while not (await self._query_capabilities(member.id) or self._has_current_capabilities(member)):
             if self._clock.seconds() >= deadline or self._peers.is_stopped:
                 return
@@ -217,7 +215,7 @@ class Capabilities:
 
     def _query_capabilities(self, member: int) -> Deferred[bool]:
         """Ask a member and record its reply; fire with whether it replied."""
-        reply = self._peers.rpc.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
+        reply = self._peers.rpc.ask(member, CAPABILITIES_RPC, b"")
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _capabilities_from_error)
         return names.addCallback(self._record_peer_capabilities, member)
 

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError
+from twistedetcd.server.messaging.peer_rpcs import WALL_CLOCK_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
@@ -17,11 +18,8 @@ from twistedetcd.util.log_events import seconds
 from twistedetcd.util.timer import Timer
 
 DRIFT_CHECK_INTERVAL_SECONDS = 30.0
-RPC_TIMEOUT_SECONDS = 1.0
 DRIFT_WARNING_SECONDS = 1.0
 """Clock drift above which a warning is listed."""
-WALL_CLOCK_RPC = "time"
-"""The peer RPC that returns Unix time in nanoseconds, in eight bytes. Older releases may reject it."""
 
 
 class ClockDriftMonitor:
@@ -30,17 +28,19 @@ class ClockDriftMonitor:
     def __init__(
         self,
         clock: IReactorTime,
-        wall: Callable[[], float],
+        wall_clock: Callable[[], float],
         peers: Peers,
-        others: Callable[[], Iterable[int]],
+        get_peer_ids: Callable[[], Iterable[int]],
     ) -> None:
         self._clock = clock
-        self._wall_clock = wall
+        self._wall_clock = wall_clock
         self._peers = peers
-        self._get_peer_ids = others
+        self._get_peer_ids = get_peer_ids
         self._drift_check_timer = Timer(clock)
         self._warning_by_peer: dict[int, MemberWarning] = {}
-        peers.rpc.handlers[WALL_CLOCK_RPC] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
+        peers.rpc.handlers[WALL_CLOCK_RPC.name] = lambda body: succeed(
+            round(wall_clock() * 1e9).to_bytes(8, "big")
+        )
 
     def start(self) -> None:
         """Probe the peers' clocks now and at every interval."""
@@ -49,7 +49,7 @@ class ClockDriftMonitor:
         for removed in self._warning_by_peer.keys() - members:
             del self._warning_by_peer[removed]
         for member in members:
-            probe: Deferred[Any] = self._peers.rpc.ask(member, WALL_CLOCK_RPC, b"", RPC_TIMEOUT_SECONDS)
+            probe: Deferred[Any] = self._peers.rpc.ask(member, WALL_CLOCK_RPC, b"")
             probe.addCallback(self._check_peer_drift, member, self._clock.seconds()).addErrback(
                 self._on_time_query_failed, member
             )

@@ -29,13 +29,9 @@ from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChangeType, Entry
 from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.server.coordination.capabilities import Capabilities, has_member_ever_started
+from twistedetcd.server.messaging.peer_rpcs import PROPOSAL_REJECTED_RPC, QUOTA_HEADROOM_RPC
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
-
-PROPOSAL_REJECTED_RPC = "proposal-rejected"
-"""The peer RPC that reports a dropped proposal to its origin: its id in eight bytes, then the reason."""
-QUOTA_HEADROOM_RPC = "check-headroom"
-"""The peer RPC that fails with `NotCapableError` if the member has nearly used its quota."""
+from twistedetcd.server.messaging.rpc import decode_uint64
 
 
 class GoEtcdGuard:
@@ -100,7 +96,7 @@ class GoEtcdGuard:
         has_etcd_voter = any(self._capabilities.is_etcd(voter.id) for voter in self._cluster.voters)
         if has_etcd_voter and not self._capabilities.is_etcd(learner.id):
             try:
-                await self._peers.rpc.ask(learner.id, QUOTA_HEADROOM_RPC, b"", RPC_TIMEOUT_SECONDS)
+                await self._peers.rpc.ask(learner.id, QUOTA_HEADROOM_RPC, b"")
             except EtcdError as failed:
                 if failed.code is Code.FAILED_PRECONDITION:
                     raise
@@ -168,7 +164,7 @@ class GoEtcdGuard:
         body = request_id.to_bytes(8, "big") + error.message.encode()
         for member in self._cluster.members:
             if member.id & 0xFFFF == request_id >> 48:
-                reported = self._peers.rpc.ask(member.id, PROPOSAL_REJECTED_RPC, body, RPC_TIMEOUT_SECONDS)
+                reported = self._peers.rpc.ask(member.id, PROPOSAL_REJECTED_RPC, body)
                 reported.addErrback(lambda failure: failure.trap(EtcdError))
 
     def warn_once(self, problem: str) -> None:

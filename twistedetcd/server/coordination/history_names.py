@@ -21,10 +21,9 @@ from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.origins import PeerOrigins
+from twistedetcd.server.messaging.peer_rpcs import HISTORY_RPC
 from twistedetcd.util.timer import Timer
 
-HISTORY_RPC = "history"
-RPC_TIMEOUT_SECONDS = 2.0
 FIRST_RETRY_SECONDS = 0.25
 RETRY_SECONDS_MAX = 60.0  # A leader that runs etcd or an earlier release never responds with a name.
 
@@ -45,7 +44,7 @@ class HistoryNamer:
         self._timer = Timer(clock)
         self._retry_seconds = FIRST_RETRY_SECONDS
         self._is_running = False
-        clustering.peers.rpc.handlers[HISTORY_RPC] = self._handle_rpc
+        clustering.peers.rpc.handlers[HISTORY_RPC.name] = self._handle_rpc
         node.on_leader_change.append(lambda _: self._on_leader_change())
 
     @property
@@ -81,7 +80,7 @@ class HistoryNamer:
         gatherResults([self._fetch_history(peer) for peer in peers]).addCallback(self._on_responses, leader)
 
     def _fetch_history(self, peer: int) -> Deferred[History | None]:
-        response = self._clustering.peers.rpc.ask(peer, HISTORY_RPC, b"", RPC_TIMEOUT_SECONDS)
+        response = self._clustering.peers.rpc.ask(peer, HISTORY_RPC, b"")
         return response.addCallback(self._decode).addErrback(lambda failure: failure.trap(EtcdError) and None)
 
     def _on_responses(self, responses: list[History | None], leader: int) -> None:

@@ -38,16 +38,13 @@ from twistedetcd.errors import (
 from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, Role
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.notes import AUTOMATIC_REMOVAL_CONTEXT, encode_self_joined_context
+from twistedetcd.server.messaging.peer_rpcs import PROMOTE_RPC, PROMOTE_WITH_TOKEN_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import log_event
 
 PENDING_CONF_CHANGES_MAX = 100  # membership changes in flight
 CONF_CHANGE_CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
-PROMOTE_RPC = "promote"
-"""The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
-PROMOTE_WITH_TOKEN_RPC = "promote-with-token"
-"""The peer RPC that promotes a learner on a Go etcd leader, which needs the client's auth token too."""
 AUTH_TOKEN_LENGTH_MAX = 8192  # keeps that RPC within a transport's request limit
 
 
@@ -73,7 +70,7 @@ class Membership:
     `EtcdError`, either raised immediately or delivered through the Deferred.
 
     Args:
-        strict: ``--strict-reconfig-check``.
+        is_strict_reconfig_enabled: ``--strict-reconfig-check``.
         check_promotion: Awaited with a learner before its promotion; may raise `EtcdError`.
 
     Attributes:
@@ -91,8 +88,8 @@ class Membership:
         cluster: Cluster,
         node: RaftNode,
         peers: Peers,
-        strict: bool,
-        timeout_seconds: float,
+        is_strict_reconfig_enabled: bool,
+        change_timeout_seconds: float,
         check_promotion: Callable[[Member], Awaitable[None]],
     ) -> None:
         self._clock = clock
@@ -101,16 +98,18 @@ class Membership:
         self._peers = peers
         self._intake = node.intake
         self._conf_changes = node.conf_changes
-        self._is_strict_reconfig_enabled = strict
-        self._change_timeout_seconds = timeout_seconds
+        self._is_strict_reconfig_enabled = is_strict_reconfig_enabled
+        self._change_timeout_seconds = change_timeout_seconds
         self._check_promotion = check_promotion
-        self._raft_node = node
+        self._node = node
         self._conf_change_waiters: dict[int, _PendingChange] = {}
         self.promotion_count = 0
         self.promotion_failures: Counter[str] = Counter()
         self.on_applied: list[Callable[[ConfChange], None]] = []
         self.on_changed: list[Callable[[], None]] = []
-        peers.rpc.handlers[PROMOTE_RPC] = lambda body: Deferred.fromCoroutine(self._handle_promote_rpc(body))
+        peers.rpc.handlers[PROMOTE_RPC.name] = lambda body: Deferred.fromCoroutine(
+            self._handle_promote_rpc(body)
+        )
 
     def add(self, peer_urls: Sequence[str], learner: bool) -> tuple[Member, Deferred[None]]:
         """Propose adding a member; return the new member and a Deferred for the outcome."""
@@ -165,13 +164,11 @@ class Membership:
         ask = self._peers.rpc.call_leader
         if token and len(token) <= AUTH_TOKEN_LENGTH_MAX:
             try:
-                return _decode_members(
-                    await ask(PROMOTE_WITH_TOKEN_RPC, body + token.encode(), at_most_once=True)
-                )
+                return _decode_members(await ask(PROMOTE_WITH_TOKEN_RPC, body + token.encode()))
             except EtcdError as error:
                 if error.code is not Code.UNIMPLEMENTED:
                     raise
-        return _decode_members(await ask(PROMOTE_RPC, body, at_most_once=True))
+        return _decode_members(await ask(PROMOTE_RPC, body))
 
     async def _handle_promote_rpc(self, body: bytes) -> bytes:
         try:
@@ -188,7 +185,7 @@ class Membership:
 
     def _get_promotable_learner(self, target_id: int) -> Member:
         """Return the learner with this id, or raise the reason why this member cannot promote it now."""
-        status = self._raft_node.raft.status()
+        status = self._node.raft.status()
         if status.soft_state.role is not Role.LEADER:
             raise NoLeaderError
         member = self._cluster.member(target_id)
@@ -267,9 +264,7 @@ class Membership:
         """
         before = self._cluster.member(change.node_id)
         rejection = self._cluster.apply(change)
-        self._raft_node.raft.apply_conf_change(
-            change if rejection is None else change._replace(node_id=NO_MEMBER)
-        )
+        self._node.raft.apply_conf_change(change if rejection is None else change._replace(node_id=NO_MEMBER))
         if rejection is None:
             if self._conf_changes.is_leader_catching_up:
                 for change_id in self._conf_change_waiters:  # They were checked without this change.
@@ -282,7 +277,7 @@ class Membership:
         waiting = self._conf_change_waiters.pop(change.id, None)
         if waiting is not None:
             done, result = waiting.done, rejection
-            self._raft_node.call_after_raft_advance(
+            self._node.call_after_raft_advance(
                 lambda: done.callback(None) if result is None else done.errback(result)
             )
 

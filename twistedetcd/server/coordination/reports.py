@@ -6,13 +6,6 @@ from enum import Enum
 from struct import Struct
 from typing import NamedTuple
 
-DISK_REPORT_RPC = "disk-report"
-"""The peer RPC that returns a `DiskReport`. etcd and the earliest releases reject it."""
-STORAGE_DELAY_RPC = "storage-delay"
-"""The peer RPC that returns the milliseconds that the member's storage currently takes, in eight bytes."""
-STORE_HEALTH_RPC = "store-health"
-"""The peer RPC that returns a `Health`.  A member that rejects it stops at damage, so it counts as intact."""
-
 STALL_THRESHOLD_SECONDS_MIN = 5.0
 """Below the request timeout, so that a new leader is in place before the waiting clients give up."""
 

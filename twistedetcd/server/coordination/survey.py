@@ -16,17 +16,15 @@ from twisted.internet.defer import Deferred, gatherResults
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.server.coordination.local_role import LocalRole
-from twistedetcd.server.coordination.reports import (
+from twistedetcd.server.coordination.reports import DiskReport, Health, stall_threshold_seconds
+from twistedetcd.server.coordination.successor import Candidate, Departure, Reason, choose_successor
+from twistedetcd.server.messaging.peer_rpcs import (
     DISK_REPORT_RPC,
     STORAGE_DELAY_RPC,
     STORE_HEALTH_RPC,
-    DiskReport,
-    Health,
-    stall_threshold_seconds,
+    PeerRPCKind,
 )
-from twistedetcd.server.coordination.successor import Candidate, Departure, Reason, choose_successor
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 
 CHECK_SECONDS = 1.0
 """The interval for noting new connections and the commit index.  A current voter may lag by this much."""
@@ -68,7 +66,6 @@ class VoterSurvey:
     ) -> None:
         self._now, self._raft, self._role, self._peers = now, raft, role, peers
         self._blocks_on_fsync = blocks_on_fsync
-        self._timeout_seconds = max(RPC_TIMEOUT_SECONDS, election_seconds)
         # Half the threshold, so that members whose storage is about equally slow keep their leader.
         self._storage_delay_seconds_max = stall_threshold_seconds(election_seconds) / 2
         self._connections: dict[int, _Connection] = {}
@@ -171,9 +168,9 @@ class VoterSurvey:
                 notify(report)
         return body
 
-    async def _ask(self, member: int, kind: str) -> bytes | None:
+    async def _ask(self, member: int, kind: PeerRPCKind) -> bytes | None:
         """Return the response, which is empty if the peer does not support the RPC, or `None` without one."""
         try:
-            return await self._peers.rpc.ask(member, kind, b"", self._timeout_seconds)
+            return await self._peers.rpc.ask(member, kind, b"")
         except EtcdError as error:
             return b"" if error.code is Code.UNIMPLEMENTED else None

@@ -30,15 +30,13 @@ from twistedetcd.pb.membership_pb2 import ClusterVersionSetRequest, DowngradeInf
 from twistedetcd.raft.errors import LogCompactedError
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.messaging.peer_rpcs import VERSION_RPC
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 
 VERSION_POLL_SECONDS = 4.0
-VERSION_RPC = "version"
-"""The peer RPC that returns a member's server version, as text."""
 
 
 def has_version_entry(entries: Iterable[Entry]) -> bool:
@@ -65,7 +63,7 @@ class VersionMonitor:
     Args:
         local_version: The lowest version that this server reports.
         has_unapplied_version: Returns whether the log holds a cluster version that is not applied yet.
-        downgrade_seconds: Minimum interval between checks for a finished downgrade; 0 disables them.
+        downgrade_check_interval_seconds: Minimum time between checks for a finished downgrade; 0 for none.
     """
 
     _log = Logger()
@@ -79,7 +77,7 @@ class VersionMonitor:
         peers: Peers,
         propose: Callable[[str, Message, Waiter | None], None],
         has_unapplied_version: Callable[[], bool],
-        downgrade_seconds: float = 5.0,
+        downgrade_check_interval_seconds: float = 5.0,
     ) -> None:
         self._clock = clock
         self._cluster = cluster
@@ -87,12 +85,12 @@ class VersionMonitor:
         self._local_version = local_version
         self._peers = peers
         self._propose = propose
-        self._downgrade_check_interval_seconds = downgrade_seconds
-        self._next_downgrade_check_at = 0.0 if downgrade_seconds else inf
+        self._downgrade_check_interval_seconds = downgrade_check_interval_seconds
+        self._next_downgrade_check_at = 0.0 if downgrade_check_interval_seconds else inf
         self._poll_timer = Timer(clock)
         self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._logged_versions = (cluster.version, cluster.downgrade)
-        peers.rpc.handlers[VERSION_RPC] = lambda body: succeed(self.server_version.encode())
+        peers.rpc.handlers[VERSION_RPC.name] = lambda body: succeed(self.server_version.encode())
         self._has_unapplied_version = has_unapplied_version
         self._log_enabled_capabilities()
 
@@ -146,7 +144,7 @@ class VersionMonitor:
         DeferredList(queries).addCallback(self._handle_version_responses, others, self._role_change_count)
 
     def _query_member_version(self, member_id: int) -> Deferred[Version | None]:
-        response = self._peers.rpc.ask(member_id, VERSION_RPC, b"", RPC_TIMEOUT_SECONDS)
+        response = self._peers.rpc.ask(member_id, VERSION_RPC, b"")
         return response.addCallback(lambda text: Version.parse(text.decode())).addErrback(
             self._on_version_query_failed
         )

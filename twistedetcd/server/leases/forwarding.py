@@ -20,41 +20,22 @@ from twistedetcd.errors import (
     BadAnswerError,
     Code,
     EtcdError,
-    LeaderChangedError,
-    LeaderFailedError,
     NoLeaderError,
-    NotPrimaryError,
-    StoppedError,
     TimeoutError,
     TooManyRequestsError,
 )
 from twistedetcd.interfaces import ILessor
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER
+from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC, RENEW_RPC, PeerRPCKind
 from twistedetcd.server.messaging.peers import Peers
 
-RENEW_RPC = "lease-renew"
-"""The peer RPC that takes a lease ID, renews the lease and returns its TTL (0 if gone); eight bytes each."""
-RENEW_BATCH_RPC = "lease-renew-batch"
-"""`RENEW_RPC` for many leases. Neither etcd nor releases up to 0.2.0 support it."""
 RENEW_INDIVIDUALLY_TTL = -1
 """The TTL in a `RENEW_BATCH_RPC` response for a lease that would delay others, and so needs `RENEW_RPC`."""
 
 LEASES_PER_BATCH_MAX = 1000
 BATCH_RPCS_IN_FLIGHT_MAX = 4  # in flight
 SINGLE_RENEW_RPCS_MAX = 64  # in flight; an etcd leader needs a connection for each
-
-_TRANSIENT_ERRORS = {
-    error.message
-    for error in (
-        NoLeaderError,
-        NotPrimaryError,
-        LeaderChangedError,
-        LeaderFailedError,
-        StoppedError,
-        TimeoutError,
-    )
-}
 
 
 class RenewalWaiter(Protocol):
@@ -105,7 +86,7 @@ class _PendingRenewals:
 class _RenewalRPCQueue:
     """The queue for one kind of peer RPC."""
 
-    kind: str
+    kind: PeerRPCKind
     leases_per_rpc: int
     rpcs_in_flight_max: int
     rpcs_in_flight: int = 0
@@ -122,7 +103,7 @@ class RenewalForwarder:
         now: Returns the monotonic time.
         peers: Carries the peer RPCs.
         raft: Tells the current leader and term.
-        leases: The leases that this member knows.
+        lessor: The leases that this member knows.
         timeout_seconds: How long a renewal waits for a leader that does not respond.
     """
 
@@ -131,14 +112,14 @@ class RenewalForwarder:
         now: Callable[[], float],
         peers: Peers,
         raft: RawNode,
-        leases: ILessor,
+        lessor: ILessor,
         timeout_seconds: float,
     ) -> None:
         self._now = now
         self._peers = peers
         self._raft = raft
-        self._lessor = leases
-        self._renewal_timeout_seconds = timeout_seconds
+        self._lessor = lessor
+        self._timeout_seconds = timeout_seconds
         self._batch_renewal_queue = _RenewalRPCQueue(
             RENEW_BATCH_RPC, LEASES_PER_BATCH_MAX, BATCH_RPCS_IN_FLIGHT_MAX
         )
@@ -151,7 +132,7 @@ class RenewalForwarder:
 
     def forward(self, lease_id: int, renewal: RenewalWaiter, began_at: float) -> None:
         """Queue a renewal for the leader. Its timeout counts from ``began_at``."""
-        deadline = began_at + self._renewal_timeout_seconds
+        deadline = began_at + self._timeout_seconds
         waiters = _PendingRenewals(deadline, {renewal: deadline})
         self._enqueue_renewals(self._batch_renewal_queue, lease_id, waiters)
         self._send_queued_renewals()
@@ -171,7 +152,7 @@ class RenewalForwarder:
 
     def expire_overdue_requests(self, now: float) -> None:
         """Retry after failures, and time out the queued renewals if no leader has responded for too long."""
-        if now - self._last_leader_response_at >= self._renewal_timeout_seconds:
+        if now - self._last_leader_response_at >= self._timeout_seconds:
             self._fail_overdue_renewals(
                 now, NoLeaderError() if self._raft.lead == NO_MEMBER else TimeoutError()
             )
@@ -224,9 +205,7 @@ class RenewalForwarder:
         sent = dict([rpc_queue.renewals_by_lease.popitem(last=False) for _ in range(count)])
         rpc_queue.rpcs_in_flight += 1
         arguments = (rpc_queue, sent, self._raft.term)
-        response = self._peers.rpc.ask(
-            self._raft.lead, rpc_queue.kind, encode_int64s(list(sent)), self._peers.rpc.leader_attempt_seconds
-        )
+        response = self._peers.rpc.ask(self._raft.lead, rpc_queue.kind, encode_int64s(list(sent)))
         response.addCallback(_decode_ttls, rpc_queue.kind, count)
         response.addCallbacks(
             self._on_renewal_response, self._on_rpc_failure, arguments, errbackArgs=arguments
@@ -265,7 +244,7 @@ class RenewalForwarder:
             self._last_leader_response_at = now
         for lease_id, waiters in sent.items():
             if not (is_unsupported or is_overloaded):
-                until = now if error.message in _TRANSIENT_ERRORS else inf
+                until = now if rpc_queue.kind.repeat.allows(error) else inf
                 waiters.fail(error, until)
                 if waiters.last_deadline <= until:
                     continue
@@ -273,7 +252,7 @@ class RenewalForwarder:
         self._send_queued_renewals()
 
 
-def _decode_ttls(response: bytes, kind: str, count: int) -> Sequence[int]:
+def _decode_ttls(response: bytes, kind: PeerRPCKind, count: int) -> Sequence[int]:
     ttls = decode_int64s(response)
     if len(ttls) != count or min(ttls) < (RENEW_INDIVIDUALLY_TTL if kind == RENEW_BATCH_RPC else 0):
         raise BadAnswerError

@@ -46,14 +46,13 @@ from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.forwarding import (
-    RENEW_BATCH_RPC,
     RENEW_INDIVIDUALLY_TTL,
-    RENEW_RPC,
     RenewalForwarder,
     RenewalWaiter,
     decode_int64s,
     encode_int64s,
 )
+from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC, RENEW_RPC
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
@@ -95,8 +94,8 @@ class Leases:
     Renews leases and, on the leader, revokes the expired ones.
 
     Args:
-        extend_seconds: Time that a new leader adds to each lease: an election timeout.
-        retry_seconds: The request timeout, after which a lost revoke is proposed again.
+        ttl_extension_seconds: Time that a new leader adds to each lease: an election timeout.
+        revoke_retry_seconds: The request timeout, after which a lost revoke is proposed again.
 
     Attributes:
         expired_count: Number of expired leases that this member has revoked.
@@ -108,20 +107,22 @@ class Leases:
         self,
         clock: IReactorTime,
         lessor: ILessor,
-        member: LeaseDependencies,
-        extend_seconds: float,
-        retry_seconds: float,
+        dependencies: LeaseDependencies,
+        ttl_extension_seconds: float,
+        revoke_retry_seconds: float,
     ) -> None:
         self._clock = clock
         self.lessor = lessor
-        self._dependencies = member
-        peers = member.clustering.peers
-        peers.rpc.handlers[RENEW_RPC] = self.handle_renewal
-        peers.rpc.handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
-        self._renewal_forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
-        self._unapplied_lease_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
-        self._ttl_extension_seconds = extend_seconds
-        self._revoke_retry_seconds = retry_seconds
+        self._dependencies = dependencies
+        peers = dependencies.clustering.peers
+        peers.rpc.handlers[RENEW_RPC.name] = self.handle_renewal
+        peers.rpc.handlers[RENEW_BATCH_RPC.name] = self._handle_renewal_batch
+        self._renewal_forwarder = RenewalForwarder(
+            clock.seconds, peers, dependencies.raft, lessor, revoke_retry_seconds
+        )
+        self._unapplied_lease_changes = UnappliedLeaseChanges(dependencies.raft, dependencies.apply_loop)
+        self._ttl_extension_seconds = ttl_extension_seconds
+        self._revoke_retry_seconds = revoke_retry_seconds
         self._expiry_poll_timer = Timer(clock)
         self._lease_ids_to_revoke: deque[int] = deque()
         """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
@@ -464,11 +465,11 @@ class Leases:
 
 
 class _CallbackWaiter:
-    """A ``Waiter`` that calls ``done()`` if a proposal succeeds, or ``failed(code, message)`` if not."""
+    """A ``Waiter`` that calls ``on_reply()`` if a proposal succeeds, or ``fail(code, message)`` if not."""
 
-    def __init__(self, done: Callable[[], None], failed: Callable[[Code, str], None]) -> None:
-        self._on_reply = done
-        self.fail = failed
+    def __init__(self, on_reply: Callable[[], None], fail: Callable[[Code, str], None]) -> None:
+        self._on_reply = on_reply
+        self.fail = fail
 
     def reply(self, message: bytes) -> None:
         self._on_reply()
@@ -507,10 +508,10 @@ class _ErrbackWaiter:
     """Adapts an error callback to the ``call`` argument of a linearizable read."""
 
     def __init__(self, refuse: Callable[[EtcdError], None]) -> None:
-        self._errback = refuse
+        self._refuse = refuse
 
     def fail(self, code: Code, message: str) -> None:
-        self._errback(EtcdError.told(code, message))
+        self._refuse(EtcdError.told(code, message))
 
 
 def _run_callback_as_read(call: Any, callback: Callable[[], None]) -> None:

@@ -17,10 +17,8 @@ from twistedetcd.interfaces import (
     IRaftReceiver,
     PeerStatistics,
 )
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, RPCDispatcher
-
-SHUTDOWN_NOTICE_RPC = "leaving"
-"""The peer RPC that announces the sender's shutdown. The first release does not support it."""
+from twistedetcd.server.messaging.peer_rpcs import SHUTDOWN_NOTICE_RPC
+from twistedetcd.server.messaging.rpc import RPCDispatcher
 
 
 class Peers:
@@ -67,7 +65,7 @@ class Peers:
         """
         self._has_announced_shutdown = True
         for peer_id in () if self.is_stopped else self.urls:
-            self.rpc.ask(peer_id, SHUTDOWN_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS).addErrback(
+            self.rpc.ask(peer_id, SHUTDOWN_NOTICE_RPC, b"").addErrback(
                 lambda failure: failure.trap(EtcdError)
             )
 

@@ -35,12 +35,9 @@ from twistedetcd.raft.types import (
 )
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.records import PeerRecords
-from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
-from twistedetcd.server.messaging.snapshot_formats import (
-    RECORD_STREAM_FORMAT,
-    SNAPSHOT_FORMATS_RPC,
-    decode_record_stream_notice,
-)
+from twistedetcd.server.messaging.peer_rpcs import SHUTDOWN_NOTICE_RPC, SNAPSHOT_FORMATS_RPC
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.snapshot_formats import RECORD_STREAM_FORMAT, decode_record_stream_notice
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 
@@ -117,7 +114,7 @@ class PeerReceiver:
         self.member_id, self.cluster_id = peers.member_id, peers.cluster_id
         self._cluster = cluster
         self._peers = peers
-        self._raft_node = node
+        self._node = node
         self._guard = guard
         self._directories, self._origins, self._notes = records
         self._snapshot_transfer = snapshot_transfer
@@ -128,7 +125,7 @@ class PeerReceiver:
         """A large proposal, and those that arrived after it and must not overtake it."""
         self._delayed_tick_count = 0
         node.on_tick.append(self._release_delayed_proposals)
-        peers.rpc.handlers[SNAPSHOT_FORMATS_RPC] = lambda body: succeed(
+        peers.rpc.handlers[SNAPSHOT_FORMATS_RPC.name] = lambda body: succeed(
             RECORD_STREAM_FORMAT if snapshot_transfer.accepts_record_streams else b""
         )
 
@@ -217,7 +214,7 @@ class PeerReceiver:
         if sender in self._notes.held_peer_ids:
             self._notes.record_message_from(sender)
         elif sender not in self._guard.blocked_peer_ids:
-            self._raft_node.step(message)
+            self._node.step(message)
             self._has_unflushed_raft_messages = True
 
     def _on_snapshot_received(self, message: Message) -> None:
@@ -245,11 +242,11 @@ class PeerReceiver:
     def unreachable(self, member: int) -> None:
         """Report to Raft that messages to a peer were lost."""
         if not self._peers.is_stopped:
-            self._raft_node.report_unreachable(member)
+            self._node.report_unreachable(member)
 
     def proposals_lost(self, member: int) -> None:
         """Let other writes take the place of those that were forwarded to a peer."""
-        self._raft_node.writes.on_connection_closed(member)
+        self._node.writes.on_connection_closed(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to Raft."""
@@ -265,7 +262,7 @@ class PeerReceiver:
         if self._peers.is_stopped:
             return fail(StoppedError())
         # These two are about their sender, which the other handlers do not need to know.
-        if kind == SHUTDOWN_NOTICE_RPC:
+        if kind == SHUTDOWN_NOTICE_RPC.name:
             self._peers.record_shutdown(sender)
         elif kind == IS_ETCD_RPC_KIND:
             self._guard.record_etcd_member(sender)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
@@ -12,11 +13,8 @@ from twisted.python.failure import Failure
 from twistedetcd.errors import (
     BadAnswerError,
     EtcdError,
-    LeaderChangedError,
     NoLeaderError,
-    NotPrimaryError,
     StoppedError,
-    TimeoutError,
     UnsupportedError,
 )
 from twistedetcd.interfaces import (
@@ -26,17 +24,13 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import (
     NO_MEMBER,
 )
+from twistedetcd.server.messaging.peer_rpcs import PeerRPCKind
 from twistedetcd.server.refusals import OverloadRejections
-from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS, scale_timeout
+from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS
 from twistedetcd.util.tracebacks import drop_traceback
 
 LEADER_RPCS_IN_FLIGHT_MAX = 1000  # concurrent peer RPCs to the leader
-RPC_TIMEOUT_SECONDS = 1.0  # timeout per attempt, before retrying with the current leader
 RPC_RETRY_SECONDS = 0.05
-_RETRYABLE_ERRORS = {
-    error.message
-    for error in (NoLeaderError, NotPrimaryError, LeaderChangedError, StoppedError, TimeoutError)
-}
 
 RPCHandler = Callable[[bytes], Deferred[bytes]]
 """Handles a peer RPC; rejects it by raising or failing with `EtcdError`."""
@@ -52,8 +46,7 @@ class RPCDispatcher:
         election_seconds: The election timeout.
 
     Attributes:
-        handlers: The peer RPC handlers, by kind.
-        leader_attempt_seconds: The timeout of one RPC to the leader, which may first have to ask a quorum.
+        handlers: The peer RPC handlers, by the name of their kind.
     """
 
     def __init__(
@@ -69,7 +62,7 @@ class RPCDispatcher:
         self._transport = IPeerTransport(transport)
         self._raft = raft
         self._request_timeout_seconds = request_timeout_seconds
-        self.leader_attempt_seconds = scale_timeout(RPC_TIMEOUT_SECONDS, election_seconds)
+        self._election_seconds = election_seconds
         self.overload_rejections = overload_rejections
         self.handlers: dict[str, RPCHandler] = {}
         self._leader_rpcs_in_flight = 0
@@ -91,41 +84,36 @@ class RPCDispatcher:
         except EtcdError as error:
             return fail(error)
 
-    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """Send a peer RPC to a member, handling it locally if that is this member."""
+    def ask(self, member: int, kind: PeerRPCKind, body: bytes, seconds_max: float = inf) -> Deferred[bytes]:
+        """Make one attempt at a peer RPC, locally if it is for this member. ``seconds_max`` shortens it."""
         if member == self._raft.id:
-            return self.answer(kind, body)
-        response: Deferred[bytes] = self._transport.ask(member, kind, body, timeout_seconds)
+            return self.answer(kind.name, body)
+        timeout_seconds = min(seconds_max, kind.timeout.seconds(self._election_seconds))
+        response: Deferred[bytes] = self._transport.ask(member, kind.name, body, timeout_seconds)
         return response
 
-    def call_leader(
-        self, kind: str, body: bytes, at_most_once: bool = False, began_at: float | None = None
-    ) -> Deferred[bytes]:
+    def call_leader(self, kind: PeerRPCKind, body: bytes, began_at: float | None = None) -> Deferred[bytes]:
         """
-        Send a peer RPC to the leader, retrying while the leader is unknown, deposed or unreachable.
+        Send a peer RPC to the leader, waiting while none is known, and repeating it as its kind allows.
 
-        ``at_most_once`` prevents a retry after a timeout, when the RPC may already have taken effect.
         ``began_at`` is when the request timeout began, if that was before this call.
 
         Raises:
-            EtcdError: The leader's error; `NoLeaderError` or `TimeoutError` if no leader was reached.
+            EtcdError: The leader's error; `NoLeaderError` or ``TimeoutError`` if no leader was reached.
             TooManyRequestsError: Too many RPCs are in flight.
         """
         if self._leader_rpcs_in_flight >= LEADER_RPCS_IN_FLIGHT_MAX:
             return fail(self.overload_rejections.refuse("leader_queries"))
         self._leader_rpcs_in_flight += 1
         deadline = (self._clock.seconds() if began_at is None else began_at) + self._request_timeout_seconds
-        return Deferred.fromCoroutine(
-            self._call_leader_with_retries(kind, body, deadline, at_most_once)
-        ).addBoth(self._on_leader_rpc_finished)
+        calling = Deferred.fromCoroutine(self._call_leader_with_retries(kind, body, deadline))
+        return calling.addBoth(self._on_leader_rpc_finished)
 
     def _on_leader_rpc_finished(self, result: bytes | Failure) -> bytes | Failure:
         self._leader_rpcs_in_flight -= 1
         return result
 
-    async def _call_leader_with_retries(
-        self, kind: str, body: bytes, deadline: float, at_most_once: bool
-    ) -> bytes:
+    async def _call_leader_with_retries(self, kind: PeerRPCKind, body: bytes, deadline: float) -> bytes:
         last_error: EtcdError = NoLeaderError()
         while (left := deadline - self._clock.seconds()) > 0 and not self._is_stopped:
             leader = self._raft.lead
@@ -133,13 +121,9 @@ class RPCDispatcher:
                 last_error = NoLeaderError()
             else:
                 try:
-                    return await self.ask(
-                        leader, kind, body, left if at_most_once else min(left, self.leader_attempt_seconds)
-                    )
+                    return await self.ask(leader, kind, body, left)
                 except EtcdError as error:
-                    if error.message not in _RETRYABLE_ERRORS or (
-                        at_most_once and error.message == TimeoutError.message
-                    ):
+                    if not kind.repeat.allows(error):
                         raise
                     drop_traceback(error)
                     last_error = error

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from twistedetcd.errors import UnsupportedError
 
-SNAPSHOT_FORMATS_RPC = "snapshot-formats"
-"""The peer RPC that returns the formats that a member accepts besides bbolt's, separated by spaces."""
 RECORD_STREAM_FORMAT = b"records"
 
 _SIZE_DIGITS_MAX = 20

@@ -17,12 +17,9 @@ from twistedetcd.interfaces import IImage, IPeerTransport, IRecordStreamCarrier
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Message
 from twistedetcd.server.consensus.log_holds import LogHolds
+from twistedetcd.server.messaging.peer_rpcs import SNAPSHOT_FORMATS_RPC
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.snapshot_formats import (
-    RECORD_STREAM_FORMAT,
-    SNAPSHOT_FORMATS_RPC,
-    encode_record_stream_notice,
-)
+from twistedetcd.server.messaging.snapshot_formats import RECORD_STREAM_FORMAT, encode_record_stream_notice
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
@@ -32,7 +29,6 @@ from twistedetcd.util.tracebacks import drop_traceback
 OUTGOING_SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
 SNAPSHOT_BACKOFF_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
 SNAPSHOT_BACKOFF_SECONDS_MAX = 5.0  # the backoff doubles up to this limit
-FORMATS_TIMEOUT_SECONDS = 5.0
 
 
 class SnapshotSender:
@@ -125,7 +121,7 @@ class SnapshotSender:
     async def _accepts_record_streams(self, member: int) -> bool:
         """Ask before each transfer, because the member may have been rolled back or given another backend."""
         try:
-            formats = await self._peers.rpc.ask(member, SNAPSHOT_FORMATS_RPC, b"", FORMATS_TIMEOUT_SECONDS)
+            formats = await self._peers.rpc.ask(member, SNAPSHOT_FORMATS_RPC, b"")
         except EtcdError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
@@ -173,8 +169,8 @@ class SnapshotSender:
 class _ProgressReportingImage:
     """A database snapshot that reports each chunk taken, and at last the size that the peer must process."""
 
-    def __init__(self, image: IImage, report: Callable[[int], None]) -> None:
-        self._image, self._report_progress = image, report
+    def __init__(self, image: IImage, report_progress: Callable[[int], None]) -> None:
+        self._image, self._report_progress = image, report_progress
         self.size_bytes = image.size_bytes
 
     def chunks(self) -> Iterator[bytes]:

@@ -20,15 +20,12 @@ from twistedetcd.mvcc.revision import main_revision_of
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.inspect_pb2 import MemberOverview
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, META
+from twistedetcd.server.messaging.peer_rpcs import OVERVIEW_RPC, SPACE_REPORT_RPC, PeerRPCKind
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.space.space_policy import WRITE_WAIT_SECONDS
 from twistedetcd.server.storage.quota import Quota
 
-SPACE_REPORT_RPC = "space-report"
-"""The peer RPC that returns a `SpaceReport`, given an age in milliseconds in eight bytes."""
-OVERVIEW_RPC = "overview"
-"""The console's peer RPC, which gives the size of an earlier release that sends no report."""
 SPACE_REPORT_STRUCT = Struct(">5q?")
 
 
@@ -71,17 +68,17 @@ class SpaceReports:
 
     def __init__(
         self,
-        pending: WriteBuffer,
+        write_buffer: WriteBuffer,
         quota: Quota,
         peers: Peers,
         revision_of_age: Callable[[float], int],
         keep_seconds: float,
     ) -> None:
-        self._write_buffer, self._quota, self._peers = pending, quota, peers
+        self._write_buffer, self._quota, self._peers = write_buffer, quota, peers
         self._revision_of_age, self._keep_seconds = revision_of_age, keep_seconds
         self.wants_to_defragment = False
         self._has_policy_by_peer: dict[int, bool] = {}
-        peers.rpc.handlers[SPACE_REPORT_RPC] = self._handle_report_rpc
+        peers.rpc.handlers[SPACE_REPORT_RPC.name] = self._handle_report_rpc
 
     def _handle_report_rpc(self, body: bytes) -> Deferred[bytes]:
         return succeed(SPACE_REPORT_STRUCT.pack(*self.local_report(decode_uint64(body) / 1000)))
@@ -126,6 +123,6 @@ class SpaceReports:
             return None
         return SpaceReport(overview.used_bytes, max(0, overview.quota_bytes)) if overview.used_bytes else None
 
-    def _ask(self, peer_id: int, rpc: str, request: bytes) -> Deferred[bytes]:
-        asking = self._peers.rpc.ask(peer_id, rpc, request, RPC_TIMEOUT_SECONDS)
+    def _ask(self, peer_id: int, kind: PeerRPCKind, request: bytes) -> Deferred[bytes]:
+        asking = self._peers.rpc.ask(peer_id, kind, request)
         return asking.addErrback(lambda failure: failure.trap(EtcdError) and b"")

@@ -1,0 +1,205 @@
+"""
+Every peer RPC: how long it may take, whether it is repeated, and what its refusal means.
+
+etcd and earlier releases refuse an RPC that they lack with ``UNIMPLEMENTED``. No column has a default, so a
+new row cannot forget one. The string after a row gives its request and response; numbers have eight bytes.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from math import inf
+from typing import NamedTuple
+
+from twistedetcd.errors import (
+    EtcdError,
+    LeaderChangedError,
+    LeaderFailedError,
+    NoLeaderError,
+    NotPrimaryError,
+    StoppedError,
+    TimeoutError,
+)
+from twistedetcd.util.peer_timeouts import scale_timeout
+
+
+class Timeout(NamedTuple):
+    """How long one attempt may take."""
+
+    default_seconds: float
+    follows_election_timeout: bool
+
+    def seconds(self, election_seconds: float) -> float:
+        """Return the timeout on a member with this election timeout."""
+        if self.follows_election_timeout:
+            return scale_timeout(self.default_seconds, election_seconds)
+        return self.default_seconds
+
+
+ROUND_TRIP = Timeout(1.0, follows_election_timeout=False)
+"""For a response from memory. The caller polls again or does without, so a silent peer must not delay it."""
+ELECTION = Timeout(1.0, follows_election_timeout=True)
+"""For an RPC on which leadership depends. A leader that is silent for longer is replaced anyway."""
+REST_OF_REQUEST = Timeout(inf, follows_election_timeout=False)
+"""For a change that is never repeated after a timeout. Its one attempt gets what is left of the request's."""
+HISTORY_NAMING = Timeout(2.0, follows_election_timeout=False)
+"""Longer than a round trip, because a new leader that gets no response in time invents a name."""
+TRAFFIC_SAMPLE_SECONDS = 1.0
+"""How long a member watches its clients for `TOP_CLIENTS_RPC`."""
+TRAFFIC_SAMPLE = Timeout(TRAFFIC_SAMPLE_SECONDS + ROUND_TRIP.default_seconds, follows_election_timeout=False)
+"""For a response that takes a sample first."""
+BUSY_RECIPIENT = Timeout(5.0, follows_election_timeout=False)
+"""For a lagging member, which may be busy or far away. A timeout postpones its snapshot."""
+ANNOUNCEMENT = Timeout(10.0, follows_election_timeout=False)
+"""Nothing waits for the response, so it may take until the next announcement."""
+HASHING = Timeout(60.0, follows_election_timeout=False)
+"""Hashing a gigabyte takes several seconds."""
+
+
+class Repeat(Enum):
+    """When an RPC is sent again, after a pause and within the request timeout, to whichever member leads."""
+
+    NEVER = auto()
+    """It has one attempt. Its caller may begin another at its next poll."""
+    IF_NOT_EXECUTED = auto()
+    """If its recipient does not lead or is stopping. After other errors it may have taken effect."""
+    IF_UNANSWERED = auto()
+    """Also if its outcome is unknown, because executing it twice does no harm."""
+
+    def allows(self, error: EtcdError) -> bool:
+        """Return whether to repeat after this error, of which only the code and text cross the network."""
+        return error.message in _REPEATED_ERROR_TEXTS[self]
+
+
+_NOT_EXECUTED = {
+    error.message for error in (NoLeaderError, NotPrimaryError, LeaderChangedError, StoppedError)
+}
+_REPEATED_ERROR_TEXTS = {
+    Repeat.NEVER: set[str](),
+    Repeat.IF_NOT_EXECUTED: _NOT_EXECUTED,
+    Repeat.IF_UNANSWERED: {*_NOT_EXECUTED, TimeoutError.message, LeaderFailedError.message},
+}
+
+
+class PeerRPCKind(NamedTuple):
+    """
+    One row of the table.
+
+    Attributes:
+        name: Its name on the wire, and the key of its handler.
+        timeout: How long one attempt may take.
+        repeat: When it is sent again.
+        if_refused: What its caller concludes if the recipient lacks it.
+    """
+
+    name: str
+    timeout: Timeout
+    repeat: Repeat
+    if_refused: str
+
+
+# To the leader, for a client or a joining member.
+
+RENEW_RPC = PeerRPCKind("lease-renew", ELECTION, Repeat.IF_UNANSWERED, "Every member serves it.")
+"""Takes a lease ID, renews the lease and returns its TTL, or 0 if it is gone."""
+RENEW_BATCH_RPC = PeerRPCKind(
+    "lease-renew-batch", ELECTION, Repeat.IF_UNANSWERED, "For this term, renewals are sent one by one."
+)
+"""`RENEW_RPC` for many leases."""
+TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ELECTION, Repeat.IF_UNANSWERED, "Every member serves it.")
+"""Takes a ``LeaseTimeToLiveRequest``, and returns its response without a header."""
+PROMOTE_RPC = PeerRPCKind("promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The client gets the refusal.")
+"""Takes a learner's ID, promotes it and returns all members as JSON."""
+PROMOTE_WITH_TOKEN_RPC = PeerRPCKind(
+    "promote-with-token",
+    REST_OF_REQUEST,
+    Repeat.IF_NOT_EXECUTED,
+    "The leader is not etcd, so it needs no token.",
+)
+"""`PROMOTE_RPC` followed by the client's auth token. Only for a Go etcd leader, which requires that."""
+AUTO_CHANGE_RPC = PeerRPCKind(
+    "auto-change", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The leader is not self-managing."
+)
+"""Forwards the ``ChangeRequest`` of a member that wants to join."""
+AUTO_PROMOTE_RPC = PeerRPCKind(
+    "auto-promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The leader is not self-managing."
+)
+"""Takes a learner's applied index, then its identity. Returns why it must wait, if so."""
+
+# From a leader that looks for a successor.
+
+DISK_REPORT_RPC = PeerRPCKind("disk-report", ELECTION, Repeat.NEVER, "The speed of its disk is unknown.")
+"""Returns a ``DiskReport``."""
+STORAGE_DELAY_RPC = PeerRPCKind("storage-delay", ELECTION, Repeat.NEVER, "Its storage counts as not stalled.")
+"""Returns the milliseconds that the member's storage currently takes."""
+STORE_HEALTH_RPC = PeerRPCKind(
+    "store-health", ELECTION, Repeat.NEVER, "It would stop at damage, so it counts as intact."
+)
+"""Returns a ``Health``."""
+TRANSFER_NOTICE_RPC = PeerRPCKind(
+    "slow-disk-transfer", ROUND_TRIP, Repeat.NEVER, "It does not get the leadership."
+)
+"""Announces a transfer away from a slow disk, and so starts the cooldown."""
+
+# What the other members run.
+
+CAPABILITIES_RPC = PeerRPCKind(
+    "capabilities", ROUND_TRIP, Repeat.NEVER, "It is the first release, which has none."
+)
+"""Returns a member's capabilities, separated by spaces."""
+VERSION_RPC = PeerRPCKind("version", ROUND_TRIP, Repeat.NEVER, "Its version is unknown.")
+"""Returns a member's server version, as text."""
+APPLIERS_RPC = PeerRPCKind("appliers", ROUND_TRIP, Repeat.NEVER, "It has not agreed to any applier.")
+"""
+Returns a member's configured applier plugins, as text.
+
+The response has ``REWRITES_MARKER`` only if the request does.  Earlier releases send an empty request, and
+compare the response with their own flag.
+"""
+SNAPSHOT_FORMATS_RPC = PeerRPCKind("snapshot-formats", BUSY_RECIPIENT, Repeat.NEVER, "It gets a bbolt file.")
+"""Returns the formats that a member accepts besides bbolt's, separated by spaces."""
+
+# The state of another member.
+
+HASH_KV_RPC = PeerRPCKind("hash-kv", HASHING, Repeat.NEVER, "The corruption check skips it.")
+"""Takes a revision and returns a ``HashKVResponse``, with the hash that release 0.2.0 computes."""
+HEALTH_BEFORE_LEAVING_RPC = STORE_HEALTH_RPC._replace(timeout=ROUND_TRIP)
+"""`STORE_HEALTH_RPC` from a damaged member, which polls until the others can spare it."""
+SPACE_REPORT_RPC = PeerRPCKind(
+    "space-report", ROUND_TRIP, Repeat.NEVER, "Its size is taken from its overview."
+)
+"""Takes an age in milliseconds, and returns a ``SpaceReport``."""
+HISTORY_RPC = PeerRPCKind("history", HISTORY_NAMING, Repeat.NEVER, "It knows no name.")
+"""Returns the name, the ancestors and the first revision of a member's history, as JSON."""
+WALL_CLOCK_RPC = PeerRPCKind("time", ROUND_TRIP, Repeat.NEVER, "Its clock is not compared.")
+"""Returns Unix time in nanoseconds."""
+CURRENT_REVISION_RPC = PeerRPCKind("revision", ROUND_TRIP, Repeat.NEVER, "The revisions get no time.")
+"""Returns the leader's revision."""
+SAMPLES_RPC = PeerRPCKind("revision-samples", ROUND_TRIP, Repeat.NEVER, "The missed revisions get no time.")
+"""Takes a revision. Returns a member's time, then its samples from that revision on."""
+OVERVIEW_RPC = PeerRPCKind("overview", ROUND_TRIP, Repeat.NEVER, "It is listed without figures.")
+"""Returns a ``MemberOverview``."""
+WARNINGS_RPC = PeerRPCKind("warnings", ROUND_TRIP, Repeat.NEVER, "Its warnings are unknown.")
+"""Returns a member's warnings."""
+TOP_CLIENTS_RPC = PeerRPCKind("top", TRAFFIC_SAMPLE, Repeat.NEVER, "Its clients are not listed.")
+"""Returns a ``TopResponse``."""
+
+# Notices.
+
+SHUTDOWN_NOTICE_RPC = PeerRPCKind(
+    "leaving", ROUND_TRIP, Repeat.NEVER, "It notices when the connections close."
+)
+"""Announces the sender's shutdown."""
+BACKUP_KEY_RPC = PeerRPCKind(
+    "backup-key", ANNOUNCEMENT, Repeat.NEVER, "It makes no backups, or compares no keys."
+)
+"""Announces the sender's ID, and that of the key with which it encrypts."""
+
+# Only for clusters with Go etcd members.
+
+PROPOSAL_REJECTED_RPC = PeerRPCKind(
+    "proposal-rejected", ROUND_TRIP, Repeat.NEVER, "Its client times out instead."
+)
+"""Reports a dropped proposal to its origin: its request ID, then the reason."""
+QUOTA_HEADROOM_RPC = PeerRPCKind("check-headroom", ROUND_TRIP, Repeat.NEVER, "It may be promoted.")
+"""Fails with ``NotCapableError`` if the learner has nearly used its quota."""
