@@ -202,6 +202,19 @@ class RuleTests(WritesCase):
         self.flush()
         self.assertEqual(1, len(self.raft.proposed))
 
+    def test_forwarded_write_fails_at_its_deadline_although_a_later_one_overtook_it(self):
+        self.raft.role, self.is_overloaded = Role.FOLLOWER, True
+        client = self.put()
+        self.flush()
+        self.advance(TIMEOUT_SECONDS - 1)
+        self.revoke()
+        self.flush()
+        self.is_overloaded = False
+        self.flush()
+        self.assertEqual([1, 1], [len(batch) for batch in self.raft.proposed])
+        self.advance(1)
+        self.assert_failed(TimeoutError, client)
+
     def test_orphaned_write_fails_a_grace_period_after_the_new_leaders_first_entry(self):
         for is_transfer, grace_seconds in (False, OLD_TERM_GRACE_SECONDS), (True, TRANSFER_GRACE_SECONDS):
             client = self.put()

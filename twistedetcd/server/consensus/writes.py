@@ -64,7 +64,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
 from math import inf
 from typing import Protocol
 
@@ -195,9 +195,9 @@ class Writes:
         self.failed_count = 0
         self.applied_term = 0
         self._by_data_id: dict[int, Write] = {}
-        """The queued, held and appended writes, oldest first."""
+        """The writes that are queued, held or in this member's own log, by the identity of their data."""
         self._by_request_id: dict[bytes, Write] = {}
-        """The forwarded writes that have a waiter, oldest first, by the varint of their request ID."""
+        """The forwarded writes that have a waiter, by the varint of their request ID."""
         self._last_forwarded_to = NO_MEMBER
         self._has_leader_only_writes = False
         """Whether the queue may hold a write with a ``leader_term``."""
@@ -275,7 +275,7 @@ class Writes:
     # Into QUEUED, and from there to HELD, APPENDED or FORWARDED.
 
     def add_queued(self, write: Write) -> None:
-        """Queue a write until the next `flush`. Deadlines must not decrease."""
+        """Queue a write until the next `flush`."""
         queued = self.queued
         write.state = queued[-1].state if queued else _QUEUED
         if write.waiter is not None:
@@ -402,11 +402,8 @@ class Writes:
                     self._uncount(write)
 
     def _expire_past_window(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:
-        overdue = [
-            write
-            for writes in (self._by_data_id.values(), self._by_request_id.values())
-            for write in takewhile(lambda write: write.deadline <= now, writes)
-        ]
+        # They are not in the order of their deadlines, because an exempt write overtakes the held ones.
+        overdue = [write for write in self.past_window() if write.deadline <= now]
         if overdue:
             self._fail(overdue, lambda write: error_for_deadline(write.deadline))
             with_waiter = (write for write in overdue if write.waiter is not None)
