@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import json
 import os
 from base64 import b64encode
@@ -14,6 +13,7 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.line_matcher import BoundedLineMatcher, common_prefix_length
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.moments import parse_revision_or_time
@@ -210,8 +210,8 @@ def _changed_lines(invocation: Invocation, before: bytes, after: bytes) -> list[
         return None
     if old[-1] == new[-1] == "":
         del old[-1], new[-1]
-    lines = []
-    for group in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(DIFF_CONTEXT_LINES):
+    lines, matcher = [], BoundedLineMatcher(old, new)
+    for group in matcher.get_grouped_opcodes(DIFF_CONTEXT_LINES):
         lines.append(f"  @@ line {group[0][1] + 1}")
         for tag, old_start, old_end, new_start, new_end in group:
             removed, added = old[old_start:old_end], new[new_start:new_end]
@@ -222,6 +222,10 @@ def _changed_lines(invocation: Invocation, before: bytes, after: bytes) -> list[
                 removed, added = ([line] for line in _without_common_ends(removed[0], added[0]))
             lines += (f"  - {_format_line(line)}" for line in removed)
             lines += (f"  + {_format_line(line)}" for line in added)
+    if matcher.is_shortened:
+        lines.append(
+            "  (the comparison was shortened, so some unchanged lines may show as removed and added)"
+        )
     return lines
 
 
@@ -229,18 +233,13 @@ def _without_common_ends(old: str, new: str) -> list[str]:
     """Shorten two long lines to the part that differs, with some context."""
     if max(len(old), len(new)) <= SHORT_VALUE_CHARACTERS_MAX:
         return [old, new]
-    head = _common_prefix_length(old, new)
-    tail = _common_prefix_length(old[head:][::-1], new[head:][::-1])
+    head = common_prefix_length(old, new)
+    tail = common_prefix_length(old[head:][::-1], new[head:][::-1])
     start = max(0, head - DIFF_CONTEXT_CHARACTERS)
     return [
         ("..." if start else "") + _shorten(line[start:], len(line) - tail + DIFF_CONTEXT_CHARACTERS - start)
         for line in (old, new)
     ]
-
-
-def _common_prefix_length(one: str, other: str) -> int:
-    differing = (index for index, (a, b) in enumerate(zip(one, other, strict=False)) if a != b)
-    return next(differing, min(len(one), len(other)))
 
 
 def _shorten(line: str, length: int) -> str:
