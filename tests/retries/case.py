@@ -42,9 +42,11 @@ class RetryMixin:
 
     Attributes:
         attempts: The row increases this at each attempt of its loop.
+        attempts_per_minute_max: The highest rate once every backoff has reached its maximum.
     """
 
     attempts = 0
+    attempts_per_minute_max = 130  # two a second, with jitter
 
     def count_calls(self, owner, name):
         """Count each call of a function as an attempt.  Unlike a mock, this keeps no arguments."""
@@ -74,7 +76,7 @@ class RetryMixin:
 
     def assert_bounded(self, library_bytes_per_attempt=0):
         """
-        Let the loop fail many times with the collector off, and assert that nothing accumulates.
+        Let the loop fail many times with the collector off, and assert that it backs off and keeps nothing.
 
         Args:
             library_bytes_per_attempt: The garbage that a library leaves.  By default, no cycle is allowed,
@@ -99,7 +101,9 @@ class RetryMixin:
             lines.clear()
             began_at, resources = self.clock.seconds(), self._count_resources()
             bytes_before = _measure_heap(tracemalloc)
+            attempts_before = self.attempts
             self._run_attempts(ATTEMPTS)
+            per_minute = 60 * (self.attempts - attempts_before) / (self.clock.seconds() - began_at)
             bytes_after = _measure_heap(tracemalloc)
             for _ in range(SETTLING_STEPS):
                 self.advance(1)
@@ -111,6 +115,8 @@ class RetryMixin:
         problems = [f"{count} more {name}" for name, count in growth.items() if count > COUNT_GROWTH_MAX]
         if bytes_after - bytes_before > GROWTH_BYTES_MAX + ATTEMPTS * library_bytes_per_attempt:
             problems.append(f"{(bytes_after - bytes_before) // ATTEMPTS} more bytes after each attempt")
+        if per_minute > self.attempts_per_minute_max:
+            problems.append(f"{per_minute:.0f} attempts per minute")
         if not library_bytes_per_attempt:
             problems += [f"garbage: {cycle}" for cycle in take_cycles()]
         lines_max = 3 + (self.clock.seconds() - began_at) / LOG_INTERVAL_SECONDS  # one for each member

@@ -128,6 +128,7 @@ class ClientTests(RetryMixin, SynchronousTestCase):
         self.check_failing("Range")
 
     def test_renewal(self):
+        self.attempts_per_minute_max = 400  # A renewal hurries, because its lease of 3 s would expire.
         lease = Lease(self.connect().channel, self.clock, id=1, ttl_seconds=3)
         self.clock.advance(1)  # The first response extends it by a day.
         self.check_failing("LeaseKeepAlive")

@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.certificates import Authority
 from tests.retries.case import WORK, RetryMixin
 from tests.tiers import extended
-from twistedetcd.api.interceptors.spans import SpanQueue
+from twistedetcd.api.interceptors.spans import RETRY_BACKOFF_SECONDS_MAX, SpanQueue
 from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.protocols.tls.contexts import ServerTLS, TLSOptions
@@ -149,9 +149,10 @@ class TraceTests(RetryMixin, SynchronousTestCase):
         fault = self.fail_calls(collector, "send", UnavailableError)
         queue.on_end(WORK)
         queue.on_end(WORK)
+        self.attempts_per_minute_max = 3  # Each encodes a whole batch.
         self.assert_bounded()
         fault.restore()
-        self.advance(1)
+        self.advance(RETRY_BACKOFF_SECONDS_MAX + 1)
         self.assertEqual([2 * WORK], exported)
 
 

@@ -21,6 +21,9 @@ from twistedetcd.testing.receiver import RecordingReceiver, RecordingSink
 
 ONE, TWO, CLUSTER = 1, 2, 9
 
+DIALS_PER_MINUTE_MAX = 330
+"""A peer that returns must be reached within an election timeout, on each of its connections."""
+
 
 class DBSnapshot:
     size_bytes = len(WORK)
@@ -74,6 +77,7 @@ class NativeTests(RetryMixin, SynchronousTestCase):
         self.assertTrue(self.receiver.messages)
 
     def test_peer_that_is_down(self):
+        self.attempts_per_minute_max = DIALS_PER_MINUTE_MAX
         self.count_calls(MemoryEndpoint, "connect")
         self.assert_bounded()
         self.assert_peer_is_reached()
@@ -86,6 +90,7 @@ class NativeTests(RetryMixin, SynchronousTestCase):
         self.assert_peer_is_reached()
 
     def test_peer_that_refuses_this_cluster(self):
+        self.attempts_per_minute_max = DIALS_PER_MINUTE_MAX
         stranger = self.start(RecordingReceiver(TWO, CLUSTER + 1), ONE)
         self.count_calls(MemoryEndpoint, "connect")
         self.assert_bounded()
@@ -94,6 +99,7 @@ class NativeTests(RetryMixin, SynchronousTestCase):
         self.assert_peer_is_reached()
 
     def check_dialing_by_name(self, getaddrinfo):
+        self.attempts_per_minute_max = DIALS_PER_MINUTE_MAX
         reactor = SimpleNamespace(callFromThread=lambda *arguments: self.clock.callLater(0, *arguments))
         resolver = HostResolver(reactor, getaddrinfo, run=call)
         endpoint = ResolvingEndpoint(self.clock, resolver, "peer", 2380, timeout_seconds=1)

@@ -210,8 +210,20 @@ class SpanQueueTests(SynchronousTestCase):
             self.clock.advance(spans.WARNING_INTERVAL_SECONDS)
         self.assertEqual([LogLevel.warn] * 2, [event["log_level"] for event in events])
         self.failure = None
-        self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
+        self.clock.advance(spans.RETRY_BACKOFF_SECONDS_MAX)
         self.assertEqual(list(range(spans.QUEUED_SPANS_MAX)), self.received())
+
+    def test_backoff_starts_again_after_a_successful_export(self) -> None:
+        for outage_steps, pause_seconds in (
+            (10, spans.RETRY_BACKOFF_SECONDS_MAX),
+            (1, spans.RETRY_BACKOFF_SECONDS_MIN),
+        ):
+            self.failure = CollectorError(StatusCode.UNAVAILABLE)
+            self.end_spans(1)
+            self.clock.pump([spans.RETRY_BACKOFF_SECONDS_MAX] * outage_steps)
+            self.failure = None
+            self.clock.advance(pause_seconds)
+        self.assertEqual([0, 0], self.received())
 
     def test_rejected_batch_is_dropped_and_later_spans_are_exported(self) -> None:
         for failure in (CollectorError(StatusCode.INVALID_ARGUMENT), ValueError("no span")):

@@ -7,6 +7,7 @@ The SDK's processor and exporter are not used: they log through `logging` and ca
 from __future__ import annotations
 
 import os
+import random
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -33,6 +34,10 @@ EXPORT_INTERVAL_SECONDS = 0.2
 """Interval between exports."""
 EXPORT_TIMEOUT_SECONDS = 10.0
 RECONNECT_BACKOFF_SECONDS_MAX = 5.0
+RETRY_BACKOFF_SECONDS_MIN = 1.0
+"""The pause after the collector was first unavailable.  It doubles with each failure, as OTLP asks."""
+RETRY_BACKOFF_SECONDS_MAX = 30.0
+"""As in etcd's exporter.  Each attempt encodes a whole batch again."""
 FLUSH_TIMEOUT_SECONDS = 1.0
 """Time allowed for flushing spans at shutdown."""
 WARNING_INTERVAL_SECONDS = 300.0
@@ -113,12 +118,14 @@ class SpanQueue(SpanProcessor):
         self._run_in_thread = run_in_thread
         self._queued_spans: list[ReadableSpan] = []
         self._last_warning_time = -inf
+        self._backoff_seconds = RETRY_BACKOFF_SECONDS_MIN
+        self._retry_time = -inf
         self._export_timer = Timer(clock)
         self._export_timer.repeat(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
         self._export_lock = DeferredLock()
 
     def _on_export_timer(self) -> None:
-        if not self._export_lock.locked:
+        if not self._export_lock.locked and self._clock.seconds() >= self._retry_time:
             self._export_under_lock()
 
     def on_end(self, span: ReadableSpan) -> None:
@@ -154,12 +161,19 @@ class SpanQueue(SpanProcessor):
             except RpcError as error:
                 self._log_throttled_warning(error.details())
                 if error.code() is StatusCode.UNAVAILABLE:
+                    self._back_off()
                     return
             except CancelledError:
                 raise
             except Exception:
                 self._log.failure("failed to export spans; dropping the batch")
             del self._queued_spans[: len(batch)]
+            self._backoff_seconds = RETRY_BACKOFF_SECONDS_MIN
+
+    def _back_off(self) -> None:
+        # The jitter keeps all members from retrying at once.
+        self._retry_time = self._clock.seconds() + self._backoff_seconds * random.uniform(0.8, 1.0)
+        self._backoff_seconds = min(2 * self._backoff_seconds, RETRY_BACKOFF_SECONDS_MAX)
 
     def _on_flush_timeout(self, failure: Failure) -> None:
         failure.trap(TimeoutError)
