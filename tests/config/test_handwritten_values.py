@@ -39,6 +39,35 @@ class FileTests(ConfigErrorCase):
                 "a", self.parse_without_warnings(f"initial-cluster-token: {line}").initial_cluster_token, line
             )
 
+    def test_string_values_that_pyyaml_cannot_construct_are_kept_verbatim(self) -> None:
+        for text in ("=", "<<", "...", "2020-13-45", "0x_"):
+            config = self.parse_without_warnings(f"initial-cluster-token: {text}")
+            self.assertEqual(text, config.initial_cluster_token)
+
+    def test_duration_is_any_whole_number_of_nanoseconds_that_etcd_reads(self) -> None:
+        for text in [
+            "6e+11",
+            "+6e11",
+            "6.e11",
+            ".6e12",
+            "0.6e12",
+            "6000000000000e-1",
+            "600_000_000_000",
+            "0x8BB2C97000",
+        ]:
+            config = self.parse_without_warnings(f"watch-progress-notify-interval: {text}")
+            self.assertEqual(600, config.watch_progress_notify_interval_seconds, text)
+        for text in ("1.5", "1e999", "1:30", "_1"):
+            self.assertRaises(ConfigError, parsed, file=f"watch-progress-notify-interval: {text}")
+
+    def test_integer_is_any_whole_number_that_etcd_reads(self) -> None:
+        for text, number in {"0.0": 0, "1_0.0": 10, "1__0": 10, "1.0E+006": 10**6, "089": 89}.items():
+            self.assertEqual(number, parsed(file=f"quota-backend-bytes: {text}").quota_backend_bytes, text)
+
+    def test_cors_origins_may_have_spaces_after_their_commas(self) -> None:
+        config = self.parse_without_warnings("cors: http://a.example:80, http://b.example:80")
+        self.assertEqual(("http://a.example:80", "http://b.example:80"), config.cors)
+
     def test_string_value_that_yaml_reinterprets_produces_a_warning(self) -> None:
         for text, interpreted in {
             "yes": "true",

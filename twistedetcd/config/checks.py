@@ -48,6 +48,7 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     _check_raft_timing(fields["heartbeat_interval_ms"], fields["election_timeout_ms"])
     _check_log_flags(fields)
     _check_backup_flags(fields)
+    fields["cors"] = tuple(origin.strip() for origin in fields["cors"])
     for origin in fields["cors"]:
         if origin != "*" and not _CORS_ORIGIN_PATTERN.fullmatch(origin):
             raise ConfigError(f"--cors={origin}: must be * or scheme://host:port")

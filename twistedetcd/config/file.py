@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from fractions import Fraction
 from typing import Any, NamedTuple
 
 import yaml
@@ -22,12 +23,14 @@ from twistedetcd.config.file_keys import (
 from twistedetcd.config.flagtable import Flag
 from twistedetcd.config.kinds import DURATION_TYPE, FlagValue
 from twistedetcd.config.settings import FlagSetting, did_you_mean_hint, parse_flag_text
+from twistedetcd.conventions.numbers import parse_integer
 from twistedetcd.errors import ConfigError
 
 _YAML_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Prefer libyaml, from which etcd's parser derives.  The pure-Python loader is slightly stricter."""
 _NON_INDENT_WHITESPACE_PATTERN = re.compile(r"(?<=\S)[ \t]+")
 _UNQUOTED_SCALAR_STYLES = (None, "")  # the styles of a scalar without quotes
+_YAML_FLOAT_PATTERN = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]{1,3})?")
 
 
 class _ConfigFileEntry(NamedTuple):
@@ -189,7 +192,24 @@ def _parse_flag_value(flag: Flag, node: Any, source: str, warnings: list[str]) -
         return None
     if flag.kind is DURATION_TYPE and text.lstrip("+-").isdecimal():
         text += "ns"  # etcd's files give durations only as integer nanoseconds
+    elif node.style in _UNQUOTED_SCALAR_STYLES and (number := _scalar_as_integer(text)) is not None:
+        if flag.kind is DURATION_TYPE:
+            text = f"{number}ns"
+        elif flag.kind.annotation == "int":
+            text = str(number)
     return parse_flag_text(flag, text)
+
+
+def _scalar_as_integer(text: str) -> int | None:
+    """Return the whole number that etcd's YAML parser reads, as in ``6e+11`` or ``1_000``, if any."""
+    if text.startswith("_"):
+        return None
+    text = text.replace("_", "")
+    if (integer := parse_integer(text)) is not None:
+        return integer
+    if _YAML_FLOAT_PATTERN.fullmatch(text) and (number := Fraction(text)).denominator == 1:
+        return int(number)
+    return None
 
 
 def _scalar_as_string(node: Any, source: str, warnings: list[str]) -> str:
@@ -202,7 +222,10 @@ def _scalar_as_string(node: Any, source: str, warnings: list[str]) -> str:
     text: str = node.value
     if node.style not in _UNQUOTED_SCALAR_STYLES or ":" in text:
         return text
-    yaml_value = yaml.safe_load(text)
+    try:
+        yaml_value = yaml.safe_load(text)
+    except (yaml.YAMLError, ValueError):
+        return text  # PyYAML cannot construct =, << or an impossible date, which are strings to etcd.
     if not isinstance(yaml_value, bool | int | float):
         return text
     interpreted = str(yaml_value).lower() if isinstance(yaml_value, bool) else str(yaml_value)
