@@ -47,6 +47,15 @@ def test_default_scope_is_one_test(own_etcd, shared_etcd, turn):
     assert shared_etcd.client.get("leased")
 """
 
+REWRITING_TEST = """
+import pytest
+
+def test_module_is_not_rewritten():
+    pytest.register_assert_rewrite("twistedetcd.raft.quorum")
+    from twistedetcd.raft import quorum
+    assert "@pytest_ar" not in vars(quorum)
+"""
+
 
 class FactoryTests(SynchronousTestCase):
     def test_fixtures_take_options_and_a_scope_and_empty_the_store(self):
@@ -62,6 +71,17 @@ class FactoryTests(SynchronousTestCase):
             command, cwd=directory, env=ENVIRONMENT, capture_output=True, text=True, timeout=120
         )
         self.assertIn("= 4 passed in", done.stdout, done.stdout + done.stderr)
+
+    def test_pytest_does_not_compile_the_server_again(self):
+        """It does so for the modules of an installed plugin, which an editable installation does not list."""
+        directory = Path(self.mktemp())
+        directory.mkdir()
+        (directory / "test_application.py").write_text(REWRITING_TEST)
+        command = [sys.executable, "-B", "-m", "pytest", "-p", "no:cacheprovider", "."]
+        done = subprocess.run(
+            command, cwd=directory, env=ENVIRONMENT, capture_output=True, text=True, timeout=120
+        )
+        self.assertIn("= 1 passed in", done.stdout, done.stdout + done.stderr)
 
 
 class MixinTests(ServerMixin, SynchronousTestCase):

@@ -37,7 +37,7 @@ class MovedModuleFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a moved module or of one with renamed contents, else ``None``."""
+        """Return the spec of a moved module or of one with renamed contents; under pytest, of any of ours."""
         if not name.startswith(_PACKAGE_PREFIX):
             return None
         relative = name.removeprefix(_PACKAGE_PREFIX)
@@ -47,7 +47,11 @@ class MovedModuleFinder:
             return spec and ModuleSpec(
                 name, _MovedModuleLoader(current, str(spec.origin)), origin=spec.origin
             )
-        spec = PathFinder.find_spec(name, path) if relative in _MODULES_WITH_ALIASES else None
+        if relative not in _MODULES_WITH_ALIASES:
+            # pytest's hook comes next.  It would compile every module again to rewrite its assertions,
+            # because our fixtures make the whole distribution a plugin.
+            return PathFinder.find_spec(name, path) if "_pytest" in sys.modules else None
+        spec = PathFinder.find_spec(name, path)
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _OldNameAliasLoader(name, spec.loader.path)
         return spec
