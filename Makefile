@@ -173,7 +173,7 @@ fuzz: $(VENV)/dev.stamp
 
 fuzz-raft: SEEDS ?= 2000
 fuzz-raft: $(VENV)/dev.stamp
-	$(BIN)/python -m twistedetcd.testing.raftsim --seeds 0..$$(($(SEEDS) - 1)) --steps $(STEPS)
+	$(BIN)/python -m twistedetcd.testing.raftsim --seeds $(SEEDS) --steps $(STEPS)
 
 # Each seed runs a member five times, with crashes and disk faults in between.
 fuzz-disk: SEEDS ?= 500

@@ -8,11 +8,12 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import WAL_DIRS, CrashScenario, DiskMember
+from twistedetcd.testing.seeds import parse_seeds
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.reading import committed_snapshots
 from twistedetcd.wal.segments import list_segments
 
-SEEDS = int(os.environ.get("SEEDS", "50"))
+SEEDS = parse_seeds(os.environ.get("SEEDS", "50"))
 
 
 class CrashRecoveryTests(SynchronousTestCase):
@@ -21,7 +22,7 @@ class CrashRecoveryTests(SynchronousTestCase):
     def test_crashes_lose_no_acknowledged_put(self) -> None:
         """A failure names the seed that replays it."""
         acknowledged = snapshots = 0
-        for seed in range(SEEDS):
+        for seed in SEEDS:
             scenario = CrashScenario(seed, wal_dir=WAL_DIRS[seed % 2])
             try:
                 scenario.run()
@@ -29,8 +30,8 @@ class CrashRecoveryTests(SynchronousTestCase):
                 raise AssertionError(f"seed {seed}: {error}") from error
             acknowledged += len(scenario.acknowledged)
             snapshots += scenario.snapshots
-        self.assertGreater(acknowledged, 20 * SEEDS)
-        self.assertGreater(snapshots, SEEDS // 2)  # about one start per seed is from a snapshot
+        self.assertGreater(acknowledged, 20 * len(SEEDS))
+        self.assertGreater(snapshots, len(SEEDS) // 2)  # about one start per seed is from a snapshot
 
     def test_purged_segment_that_a_power_loss_brings_back_hides_no_later_snapshot(self) -> None:
         files, directory = SimulatedFiles(Random(0)), "/var/lib/one/member/wal"

@@ -19,7 +19,7 @@ class CommandTests(SynchronousTestCase):
     def test_invalid_arguments_exit_with_status_2(self) -> None:
         for arguments in (
             "--seeds 5-3",
-            "--seeds 5",
+            "--seeds 0",
             "--seed x",
             "--seed 1 --members 0",
             "--seed 1 --members 10",

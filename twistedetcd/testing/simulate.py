@@ -13,6 +13,7 @@ from functools import partial
 from math import nan
 
 from twistedetcd.testing.checks.rules import Rule
+from twistedetcd.testing.seeds import SEEDS_HELP, parse_seeds
 from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode, run_with_total_losses
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.drills.scenario import run_drills
@@ -43,9 +44,7 @@ def parser() -> argparse.ArgumentParser:
     )
     which = options.add_mutually_exclusive_group(required=True)
     which.add_argument("--seed", type=int, help="run one seed and print its transcript, faults and checks")
-    which.add_argument(
-        "--seeds", type=_parse_seed_range, metavar="A-B", help="run an inclusive range of seeds"
-    )
+    which.add_argument("--seeds", type=parse_seeds, metavar="A-B", help=SEEDS_HELP)
     options.add_argument(
         "--seconds",
         type=_parse_seconds,
@@ -104,17 +103,6 @@ def parser() -> argparse.ArgumentParser:
         help="number of seeds to run in parallel (default: 1)",
     )
     return options
-
-
-def _parse_seed_range(text: str) -> range:
-    first, _, last = text.partition("-")
-    try:
-        seeds = range(int(first), int(last) + 1)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a range such as 1-500") from error
-    if not seeds:
-        raise argparse.ArgumentTypeError(f"there is no seed in {text!r}; put the lower bound first")
-    return seeds
 
 
 def _make_bounded_int_parser(minimum: int, maximum: int) -> Callable[[str], int]:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from twistedetcd.testing.raftsim.simulation import DEFAULT_STEP_COUNT, run
 from twistedetcd.testing.raftsim.world import COVERAGE_COUNTER_NAMES
+from twistedetcd.testing.seeds import SEEDS_HELP, parse_seeds
 
 SEEDS_PER_PROGRESS_LINE = 100
 """Number of seeds between progress lines."""
@@ -27,9 +28,7 @@ def build_argument_parser() -> argparse.ArgumentParser:
     )
     seed_options = options.add_mutually_exclusive_group(required=True)
     seed_options.add_argument("--seed", type=int, help="run one seed and print the end of its transcript")
-    seed_options.add_argument(
-        "--seeds", type=_parse_seed_range, metavar="A..B", help="run an inclusive range of seeds"
-    )
+    seed_options.add_argument("--seeds", type=parse_seeds, metavar="A-B", help=SEEDS_HELP)
     options.add_argument(
         "--steps",
         type=int,
@@ -38,14 +37,6 @@ def build_argument_parser() -> argparse.ArgumentParser:
     )
     options.add_argument("--transcript", action="store_true", help="with --seed, print the full transcript")
     return options
-
-
-def _parse_seed_range(text: str) -> range:
-    first, _, last = text.partition("..")
-    try:
-        return range(int(first), int(last) + 1)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a range such as 0..1999") from error
 
 
 def replay_seed(seed: int, steps: int, *, full_transcript: bool) -> int:
