@@ -26,6 +26,8 @@ x-member: &member
     start_period: 60s
 
 x-environment: &environment
+  # The image sets this by itself only if it is given no flag.
+  ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_STATE: auto
