@@ -6,6 +6,9 @@ Start a member with ``make run``, or set ``ETCDCTL_ENDPOINTS`` to use another cl
     gunicorn --chdir examples --preload --workers 2 flask_app:app
     curl -X POST http://127.0.0.1:8000/visits
 
+Under uWSGI, pass ``--enable-threads --py-call-uwsgi-fork-hooks``.  Otherwise a worker can hang at its start,
+because the client's thread is already running when uWSGI forks.
+
 Change the greeting with ``etcdctl put greeting Salut``.
 """
 
