@@ -310,6 +310,8 @@ class MemberProcess(StandaloneProcess):
         """
         from twisted.internet import reactor
 
+        from twistedetcd.startup.port_checks import client_address_groups, peer_address_groups
+
         previous, self._awaited = self._awaited, awaited
         if "quiet" in (previous, awaited):
             return  # It interrupts a step that has been prepared for.
@@ -318,10 +320,7 @@ class MemberProcess(StandaloneProcess):
         config = self._config
         if awaited != "lock":  # The process that holds the lock probably holds the ports too.
             # Client ports are opened only once there is a quorum, which may be much later.
-            groups = [(config.client_addresses, config.socket_reuse_port), (config.http_addresses, False)]
-            if config.peer_transport in ("auto", "tcp", "rafthttp"):
-                groups.append((config.peer_addresses, False))
-            check_addresses_available(groups)
+            check_addresses_available([*client_address_groups(config), *peer_address_groups(config)])
         if self._twistd_options and not self._twistd_options["nodaemon"]:
             clock: Any = reactor
             clock.callWhenRunning(
@@ -348,12 +347,17 @@ class MemberProcess(StandaloneProcess):
         from twisted.internet import reactor
 
         from twistedetcd.server.coordination.reports import stall_threshold_seconds
+        from twistedetcd.startup import port_checks
 
         if self._config.config_file:
             log_event(_log.info, _CONFIG_FILE_LOADED_MESSAGE, path=self._config.config_file)
         for warning in self._config.warnings:
             _log.warn("{reason}", reason=warning)  # "warning" means something else to Twisted
+        groups = port_checks.client_address_groups(self._config) + port_checks.peer_address_groups(
+            self._config
+        )
         try:
+            port_checks.check_ports_before_bootstrap(self._config, groups)
             super().startService()
         except (MemberError, MemberRemovedError) as error:
             _log.critical("The member cannot start: {reason}", reason=str(error))

@@ -43,6 +43,11 @@ class DaemonTests(ProcessCase):
     def test_daemon_reports_a_client_port_in_use_before_it_has_a_quorum(self):
         self.assert_port_reported(*self.without_quorum())
 
+    def test_first_start_with_a_port_in_use_does_not_block_a_start_with_other_urls(self):
+        self.assert_port_reported(*self.without_quorum())
+        self.server.process = None
+        self.assertEqual(0, self.launch())
+
     @if_long
     def test_daemon_command_succeeds_without_waiting_for_a_quorum(self):
         """A script can thus start members one after another."""

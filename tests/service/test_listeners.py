@@ -246,6 +246,38 @@ class ListenerTests(ServiceCase):
         self.assertRegex(str(error), f"cannot listen on 127.0.0.1:{taken}: .*in use")
         self.assertEqual(1, len(failures))
 
+    def build_on_peer_port(self, port: int, *flags: str, **more: Any) -> EtcdService:
+        url = f"http://127.0.0.1:{port}"
+        etcd = self.build(f"--initial-advertise-peer-urls={url}", *flags, **more)
+        etcd._slot.config = dataclasses.replace(etcd._slot.config, listen_peer_urls=(url,))
+        return etcd
+
+    @inlineCallbacks
+    def test_first_start_that_cannot_listen_does_not_block_a_start_with_another_peer_url(self) -> Any:
+        taken = self.enterContext(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+        failures: list[Failure] = []
+        etcd = self.build_on_peer_port(taken, on_fatal=failures.append)
+        etcd.startService()
+        error = yield self.assertFailure(etcd.ready, MemberError)
+        self.assertRegex(str(error), f"cannot listen on 127.0.0.1:{taken}: .*in use")
+        self.assertEqual(1, len(failures))
+        yield etcd.stopService()
+        etcd = self.build(f"--listen-metrics-urls=http://127.0.0.1:{taken}")
+        self.assertRaisesRegex(MemberError, "in use", etcd.startService)
+        yield self.started("--initial-advertise-peer-urls=http://127.0.0.1:1")
+
+    @inlineCallbacks
+    def test_member_with_data_waits_for_a_predecessor_that_holds_its_peer_port(self) -> Any:
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        first, second = self.build_on_peer_port(port), self.build_on_peer_port(port)
+        first.startService()
+        yield first.ready
+        second.startService()
+        yield first.stopService()
+        yield second.ready
+        self.assertEqual(2, (yield second.client.put("a", "1")))
+
     @inlineCallbacks
     def test_member_keeps_running_when_the_embedding_application_closes_a_client_port(self) -> Any:
         """The member continues, and serves its in-process client."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IResolver
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
@@ -23,6 +23,7 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
+from twistedetcd.startup.port_checks import check_ports_before_bootstrap, peer_address_groups
 from twistedetcd.util.monotonic import monotonic_reactor
 
 OpenResult = Deferred[None] | MemberError
@@ -101,6 +102,13 @@ class MemberSlot:
             raise
 
     def _open(self, joined: JoinInfo | None) -> Deferred[None]:
+        # The client addresses are left out, because they may appear while the member waits for a quorum.
+        peers = peer_address_groups(self.config) if self.extensions.transport is None else []
+        check_ports_before_bootstrap(self.config, [(self.config.metrics_addresses, False)])
+        try:
+            check_ports_before_bootstrap(self.config, peers)
+        except MemberError:
+            return fail()  # as when the transport cannot listen
         owner = MemberOwner(
             reactor=self.reactor,
             open_transport=self._open_peer_transport,

@@ -1,0 +1,53 @@
+"""
+Finds a port that cannot be bound before a new member writes anything.
+
+The WAL of an initial member records IDs that are derived from the peer URLs, and a start with other URLs is
+then refused.  A user whose port is taken is likely to change those URLs, so the WAL must not exist yet.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from twistedetcd.config import Address, Config
+from twistedetcd.errors import MemberError
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.member_data.wal_selection import is_first_start
+from twistedetcd.sockets.listening import check_addresses_available
+
+AddressGroups = list[tuple[Sequence[Address], bool]]
+"""The argument of `check_addresses_available`."""
+
+
+def client_address_groups(config: Config) -> AddressGroups:
+    """Return the addresses that a member binds once it has a quorum."""
+    return [(config.client_addresses, config.socket_reuse_port), (config.http_addresses, False)]
+
+
+def peer_address_groups(config: Config) -> AddressGroups:
+    """Return the addresses that the peer transport binds, unless it is a plugin with sockets of its own."""
+    return [(config.peer_addresses, False)] if config.peer_transport in ("auto", "tcp", "rafthttp") else []
+
+
+def check_ports_before_bootstrap(config: Config, groups: AddressGroups) -> None:
+    """
+    Raise `MemberError` if the member would bootstrap a cluster, and one of these addresses cannot be bound.
+
+    A member that has data is not checked: it may have to wait for a predecessor that still holds its ports.
+    """
+    if config.initial_cluster_state != "new":
+        return
+    try:
+        if not is_first_start(config, LocalFiles()):
+            return
+    except (OSError, MemberError):
+        return  # Opening the data fails in the same way, and reports it.
+    check_addresses_available(
+        [([one for one in addresses if _can_be_checked(one)], reuse_port) for addresses, reuse_port in groups]
+    )
+
+
+def _can_be_checked(address: Address) -> bool:
+    """The directory of a Unix socket may be the data directory, which the start has yet to create."""
+    return not address.path or os.path.isdir(os.path.dirname(address.host) or ".")
