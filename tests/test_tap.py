@@ -132,6 +132,19 @@ class OptionsTests(TapCase):
             self.assertIn(f"Usage: twistedetcd {command} ", self.out.getvalue())
         self.assertEqual((2, 1), (self.exit_status("alias"), self.exit_status("alias", self.mktemp())))
 
+    def test_command_of_the_client_names_the_client_but_not_its_arguments(self) -> None:
+        self.assertEqual(1, self.exit_status("user", "add", "root:secret"))
+        self.assertIn("Use 'twistedetcdctl user' instead", self.err.getvalue())
+        self.assertNotIn("secret", self.err.getvalue())
+
+    def test_option_of_twistd_after_the_plugin_names_its_place(self) -> None:
+        self.patch(sys, "argv", ["/bin/twistedetcd"])
+        self.assertEqual(2, self.exit_status("-n"))
+        self.assertNotIn("twistd", self.err.getvalue())
+        self.patch(sys, "argv", ["/bin/twistd"])
+        self.assertEqual((2, 2), (self.exit_status("-n"), self.exit_status("--pidfile=a")))
+        self.assertEqual(2, self.err.getvalue().count("'twistd -n etcd'"))
+
     def test_unknown_flag_exits_with_status_2(self) -> None:
         self.assertEqual(2, self.exit_status("--nonsense"))
         self.assertEqual(

@@ -70,6 +70,25 @@ _CONFIG_FILE_LOADED_MESSAGE = (
 )
 _FOREGROUND_WAIT_TIMEOUT_SECONDS = 2.0
 """How long ``twistd etcd`` waits for a daemon that depends on other processes before it reports success."""
+_TWISTD_OPTIONS = frozenset(
+    {
+        "n",
+        "nodaemon",
+        "l",
+        "logfile",
+        "pidfile",
+        "d",
+        "rundir",
+        "u",
+        "uid",
+        "g",
+        "gid",
+        "r",
+        "reactor",
+        "syslog",
+    }
+)
+"""The usual options of twistd, none of which is a flag of etcd."""
 _log = Logger()
 
 
@@ -105,11 +124,32 @@ class Options(TwistedOptions):
             raise SystemExit(0) from None
         except UsageError as error:
             program = f"twistedetcd {command}" if command in ("gateway", "alias") else "twistedetcd"
-            print_fatal_error(f"{error}\nTry '{program} --help' for the flags.")
+            advice = _twistd_option_advice(error) or f"Try '{program} --help' for the flags."
+            print_fatal_error(f"{error}\n{advice}")
             raise SystemExit(1 if command == "gateway" else 2) from None  # as each of etcd's does
         except ConfigError as error:
-            print_fatal_error(hide_secret_keys(str(error)))
+            print_fatal_error(hide_secret_keys(str(error)) + _client_command_advice(command))
             raise SystemExit(1) from None
+
+
+def _twistd_option_advice(error: UsageError) -> str:
+    """Return the correction if the unknown flag is an option of twistd, which the user has run."""
+    name = str(error).removeprefix("flag provided but not defined: -").partition(";")[0]
+    if name in _TWISTD_OPTIONS and os.path.basename(sys.argv[0]) == "twistd":
+        return "Put the options of twistd before 'etcd', as in 'twistd -n etcd'."
+    return ""
+
+
+def _client_command_advice(command: str) -> str:
+    """Return the correction if a word is a command of the client.  Its arguments may hold a password."""
+    if not command or command.startswith("-"):
+        return ""
+    from twistedetcd.cli.ctl.commands import CTL_TOOL  # A member does not need it.
+
+    if command not in CTL_TOOL.command_names:
+        return ""
+    client = aliases.sibling_program_name(os.path.basename(sys.argv[0]), "etcdctl")
+    return f"\nThis program is the server. Use '{client} {command}' instead."
 
 
 def _load_config(arguments: Sequence[str]) -> Config:
