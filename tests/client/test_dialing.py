@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.protocols.client import settings
 from tests.sockets.test_resolver import Reactor, getaddrinfo
 from twistedetcd.client import dialing
+from twistedetcd.client.addresses import parse_endpoints
 from twistedetcd.client.connection import Connection
 from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_endpoint, parse_tcp_or_unix_endpoint
 from twistedetcd.client.retry import UnsentError
@@ -33,6 +34,17 @@ class Socket(StringTransport):
 
 class EndpointTests(SynchronousTestCase):
     """Endpoint parsing."""
+
+    def test_endpoint_with_a_password_is_refused_without_repeating_it(self) -> None:
+        for text in ("root:secret@a:1", "http://root:secret@a", "root:secret,secret@a:1", "a:1;u:secret@b:1"):
+            message = str(self.assertRaises(ValueError, parse_endpoints, text))
+            self.assertIn("user= and password=", message)
+            self.assertNotIn("secret", message)
+        self.assertEqual([EndpointAddress("unix", "@a;b", 0)], parse_endpoints("unix://@a;b"))
+
+    def test_endpoints_with_semicolons_are_refused_with_the_correction(self) -> None:
+        for text in ("a:1;b:1", "http://a:1;http://b:1"):
+            self.assertRaisesRegex(ValueError, "with commas", parse_endpoints, text)
 
     def test_endpoint_is_a_host_and_port_with_an_optional_scheme(self) -> None:
         self.assertEqual(EndpointAddress("", "a", 2379), parse_endpoint(" a:2379"))

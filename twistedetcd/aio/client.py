@@ -25,7 +25,7 @@ from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
 from twistedetcd.client.recipes import job_queue, semaphore
 from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS
 from twistedetcd.client.txn import EventKind
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import ClientClosedError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import RequestOp
 
@@ -50,6 +50,10 @@ class Stream(handles.BaseStream[T]):
         try:
             while item is None and await await_reactor_job(self._make_wait_for_items_job()):
                 item = self._pop_buffered_item()
+        except ClientClosedError:
+            if not self._item_queue.is_cancelled():
+                raise
+            item = self._pop_buffered_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
         return item

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, Unpack
 from twistedetcd.aio.client import Client
 from twistedetcd.aio.jobs import await_reactor_job, join_thread
 from twistedetcd.bridge.session import open_session_per_process
-from twistedetcd.client.client import ConnectOptions
+from twistedetcd.client.client import ConnectOptions, check_connect_options
 from twistedetcd.errors import CallTimeoutError
 
 if TYPE_CHECKING:
@@ -31,6 +31,7 @@ def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack
         options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
             refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
     """
+    check_connect_options(options)
     return Client(open_session_per_process(endpoints, options))
 
 

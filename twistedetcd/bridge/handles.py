@@ -20,24 +20,29 @@ from twistedetcd.bridge.acquisition import AcquisitionJob
 from twistedetcd.bridge.methods import ClientMethods
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
-from twistedetcd.client.channel import CALL_TIMEOUT_SECONDS
+from twistedetcd.client.channel import CALL_TIMEOUT_SECONDS, NetworkChannel
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
 from twistedetcd.client.election import Leadership
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import HeldLock
 from twistedetcd.client.mirror import Mirror
 from twistedetcd.client.ownership import AcquireAttempt
+from twistedetcd.client.prefixed import PrefixedChannel
 from twistedetcd.client.queue import Holder
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import EventKind, as_bytes, range_of, watch_filters
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.client.watch import Watch
 from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError, StoppedError
+from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 ItemT = TypeVar("ItemT")
 ReactorObjectT = TypeVar("ReactorObjectT")
 HolderT = TypeVar("HolderT", bound=Holder)
+
+WATCH_CAUSE_WAIT_SECONDS = 0.1
+"""How much longer than its RPC a new watch is awaited, so that the RPC's error can name the cause."""
 
 
 class CrossThreadBatchQueue(Generic[ItemT]):
@@ -45,10 +50,15 @@ class CrossThreadBatchQueue(Generic[ItemT]):
     Moves batches from an iterator in the reactor's thread to a queue that other threads take from.
 
     Items never travel as a job's result, so a cancelled or timed-out wait loses none.
+
+    Attributes:
+        is_cancelled: Returns whether the application has cancelled the source.  Its consumer then
+            ends quietly, also if the client is closed before it asks for the next item.
     """
 
     def __init__(self, thread: ReactorThread, batches: AsyncIterator[Sequence[ItemT]]) -> None:
         self.thread = thread
+        self.is_cancelled: Callable[[], bool] = lambda: False
         self.items: deque[ItemT] = deque()
         self._batch_iterator: AsyncIterator[Sequence[ItemT]] | None = batches
         self._pending_batch_read: Deferred[None] | None = None
@@ -112,6 +122,13 @@ def _build_object_in_reactor(
     return get
 
 
+def _call_seconds(channel: IChannel) -> float:
+    """Return a channel's default timeout.  That of an embedded member has none."""
+    while isinstance(channel, PrefixedChannel):
+        channel = channel._wrapped_channel
+    return channel.call_seconds if isinstance(channel, NetworkChannel) else CALL_TIMEOUT_SECONDS
+
+
 class BaseStream(Generic[ItemT]):
     """Base class of the asyncio and blocking iterators. Garbage-collecting one closes its feed."""
 
@@ -143,6 +160,7 @@ class BaseWatch(BaseStream[Event]):
     ) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
         watch_filters(only)
+        self._call_seconds = _call_seconds(session.client.channel)
         self._get_reactor_watch = watch = _build_object_in_reactor(
             session.thread, lambda: session.client.watch(key, end, revision, prev_kv, only=only)
         )
@@ -151,19 +169,29 @@ class BaseWatch(BaseStream[Event]):
     def _make_wait_created_job(self) -> ReactorJob[None]:
         def on_creation_timeout(result: object, seconds: float) -> None:
             self.cancel()
-            raise CallTimeoutError(f"no member accepted the watch within {seconds:g} s")
+            message = f"no member accepted the watch within {self._call_seconds:g} s"
+            cause = self._get_reactor_watch()._watch_stream.last_error_message
+            raise CallTimeoutError(f"{message}: {cause}" if cause else message)
 
         thread = self._item_queue.thread
         return ReactorJob(
             thread,
             lambda: self._get_reactor_watch().begun.addTimeout(
-                CALL_TIMEOUT_SECONDS, thread.reactor, on_creation_timeout
+                self._call_seconds + WATCH_CAUSE_WAIT_SECONDS, thread.reactor, on_creation_timeout
             ),
         )
 
     def cancel(self) -> None:
         """Cancel the watch.  Events that were already received are still delivered."""
-        self._item_queue.thread.submit(lambda: self._get_reactor_watch().cancel())
+        queue = self._item_queue
+
+        def cancel_and_keep_events() -> None:
+            watch = self._get_reactor_watch()
+            watch.cancel()
+            queue.items += watch._watch_stream.take_buffered_events()  # The client may be closed next.
+
+        if queue.thread.submit(cancel_and_keep_events):
+            queue.is_cancelled = lambda: True
 
 
 class _PerProcessMirrorState:
@@ -180,6 +208,7 @@ class _PerProcessMirrorState:
         self._created_mirrors = created
         self.get_reactor_mirror = _build_object_in_reactor(session.thread, create_mirror)
         self.loaded_mirror: Mirror | None = None
+        self.is_cancelled = False
         self.unread_events: deque[Event] = (
             deque()
         )  # shared by successive loops, so that leaving one loses nothing
@@ -238,12 +267,14 @@ class BaseMirror:
 
         feed = CrossThreadBatchQueue(state.thread, iterate_event_batches())
         feed.items = state.unread_events
+        feed.is_cancelled = lambda: state.is_cancelled
         return feed
 
     def cancel(self) -> None:
         """Stop updating the copy and end the iteration."""
         state = self._get_process_mirror_state()
-        state.thread.submit(lambda: state.get_reactor_mirror().cancel())
+        if state.thread.submit(lambda: state.get_reactor_mirror().cancel()):
+            state.is_cancelled = True
 
 
 class BaseLease:

@@ -140,7 +140,8 @@ def _parse_long_flag(word: str, rest: list[str], names: Mapping[str, Flag], give
         raise CommandLineError(f"bad flag syntax: {word}")
     flag = names.get(name)
     if flag is None:
-        raise CommandLineError(f"unknown flag: --{name}")
+        hint = "; use the command 'version', without hyphens" if name == "version" else ""
+        raise CommandLineError(f"unknown flag: --{name}{hint}")
     if not equals and not flag.kind.is_switch and not rest:
         raise CommandLineError(f"flag needs an argument: --{name}")
     _store_flag_value(flag, text if equals else "true" if flag.kind.is_switch else rest.pop(0), given)

@@ -1,5 +1,6 @@
 """The addresses of the client's endpoints."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 
@@ -38,6 +39,13 @@ def parse_endpoint(text: str) -> EndpointAddress:
     Raises:
         ValueError: The endpoint is malformed.
     """
+    if "@" in text:  # The text is not quoted, because it holds a password.
+        raise ValueError(
+            "an endpoint cannot contain a user or password: give HOST:PORT, and log in with "
+            "user= and password=, or with --user on the command line"
+        )
+    if ";" in text:
+        raise ValueError(f"invalid endpoint {text!r}: separate endpoints with commas, not semicolons")
     scheme, _, address = text.strip().rpartition("://")
     host, _, port = address.removesuffix("/").rpartition(":")
     if (
@@ -60,3 +68,26 @@ def parse_tcp_or_unix_endpoint(text: str) -> EndpointAddress:
     if separator and path and scheme in UNIX_SCHEMES:
         return EndpointAddress(scheme, path, 0)
     return parse_endpoint(text)
+
+
+def parse_endpoints(endpoints: str | Iterable[str]) -> list[EndpointAddress]:
+    """
+    Parse TCP or Unix endpoints, given as a list or separated by commas.
+
+    Raises:
+        ValueError: An endpoint is malformed.
+    """
+    texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    reject_credentials(texts)
+    return [parse_tcp_or_unix_endpoint(text) for text in texts]
+
+
+def reject_credentials(endpoints: Iterable[str]) -> None:
+    """
+    Raise `ValueError` if an endpoint contains ``user:password@``.
+
+    Call this before any other error can quote an endpoint: a comma may have split the password in two.
+    """
+    for text in endpoints:
+        if "@" in text:
+            parse_tcp_or_unix_endpoint(text)

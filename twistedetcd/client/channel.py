@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.client.addresses import EndpointAddress, parse_tcp_or_unix_endpoint
+from twistedetcd.client.addresses import EndpointAddress, parse_endpoints, parse_tcp_or_unix_endpoint
 from twistedetcd.client.balancer import WATCH_PATH as WATCH_PATH
 from twistedetcd.client.balancer import Balancer, Route, has_stream_for
 from twistedetcd.client.login import PasswordAuthenticator
@@ -325,6 +325,7 @@ class NetworkChannel:
             member list; 0 disables this.
 
     Attributes:
+        call_seconds: The default RPC timeout.
         closed: Whether `close` was called.
         release_clock_callback: Called to release the clock once the channel has closed.
         finalizer: Closes the connections if the channel is collected before `close` is called.
@@ -354,11 +355,10 @@ class NetworkChannel:
         self.jitter = jitter
         self.balancer = Balancer(dial, clock, jitter)
         self.authenticator = PasswordAuthenticator(user, password, clock)
-        addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._configured_endpoints = [parse_tcp_or_unix_endpoint(endpoint) for endpoint in addresses]
+        self._configured_endpoints = parse_endpoints(endpoints)
         if not self._configured_endpoints:
             raise ValueError("at least one endpoint is required")
-        self._call_timeout_seconds = call_seconds
+        self.call_seconds = call_seconds
         self._requires_leader = requires_leader
         self._endpoint_sync_interval_seconds = sync_seconds
         self._endpoint_sync_task: Deferred[None] | None = None
@@ -368,7 +368,7 @@ class NetworkChannel:
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """Make a unary RPC, retrying on other endpoints when that is safe.  See `IChannel.call`."""
         validate_rpc(path, request)
-        seconds = self._call_timeout_seconds if seconds is None else seconds
+        seconds = self.call_seconds if seconds is None else seconds
         loop = _RpcRetryLoop(self, path, is_read_only_rpc(path, request), seconds)
 
         async def attempt(connection: Connection, metadata: list[Header]) -> Any:
@@ -379,7 +379,7 @@ class NetworkChannel:
     def open(self, path: str, received: Callable[[Any], None]) -> _RetryingStreamCall:
         """Start a streaming RPC that passes each response to ``received``.  See `IChannel.open`."""
         validate_rpc(path)
-        loop = _RpcRetryLoop(self, path, False, self._call_timeout_seconds)
+        loop = _RpcRetryLoop(self, path, False, self.call_seconds)
         call = _RetryingStreamCall(loop, path, received)
         requires_leader = path == WATCH_PATH if self._requires_leader is None else self._requires_leader
         extra_metadata = [REQUIRE_LEADER_HEADER] if requires_leader else []

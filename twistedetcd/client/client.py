@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -343,6 +344,8 @@ class EtcdClient(InspectionClient):
     def lease(self, ttl_seconds: int) -> EnterableDeferred[Lease]:
         """Grant a lease and keep it alive in the background.  An ``async with`` block revokes it."""
         require_reactor_thread(self.clock)
+        if isinstance(ttl_seconds, float):  # protobuf's error would not name the argument
+            as_number(ttl_seconds, "ttl_seconds")
         return EnterableDeferred(
             Deferred.fromCoroutine(self._grant_lease(LeaseGrantRequest(TTL=ttl_seconds)))
         )
@@ -460,6 +463,20 @@ class ConnectOptions(TypedDict, total=False):
     message_bytes_max: int
 
 
+def check_connect_options(options: Mapping[str, object]) -> None:
+    """Name the correction for options that other etcd clients take.  Call this directly from ``connect``."""
+    if "host" in options or "port" in options:
+        raise TypeError('connect() takes no host or port: pass an endpoint, as in connect("127.0.0.1:2379")')
+    if options.get("tls") is True:
+        raise TypeError("tls must be TLSOptions or None: pass TLSOptions() to trust the system's CAs")
+    if options.get("tls") is False:  # Programs that reach a TLS port in this way must not be downgraded.
+        warnings.warn(
+            "tls=False turns TLS on for endpoints without a scheme: pass tls=None for plaintext, "
+            "or TLSOptions() for TLS",
+            stacklevel=3,
+        )
+
+
 def connect(
     endpoints: str | Iterable[str] = "127.0.0.1:2379",
     *,
@@ -479,6 +496,7 @@ def connect(
         ValueError: An endpoint is invalid.
         TLSFileError: A certificate or key file cannot be loaded.
     """
+    check_connect_options(options)
     if reactor is None:
         from twisted.internet import reactor as installed
 

@@ -11,6 +11,7 @@ Builders for the conditions and operations of a transaction::
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import ceil, isfinite
 from typing import Any, Literal, NoReturn
 
 from twistedetcd.pb.rpc_pb2 import (
@@ -90,6 +91,8 @@ def as_number(value: int, what: str) -> int:
     """
     if isinstance(value, int):
         return value
+    if isinstance(value, float) and isfinite(value):
+        raise TypeError(f"{what} must be an integer, not {value!r}: pass one such as {ceil(value)}")
     number = getattr(value, "id", None)
     hint = f"its id, {number}" if isinstance(number, int) else "an integer"
     raise TypeError(f"{what} must be a number, not {value!r}: pass {hint}")

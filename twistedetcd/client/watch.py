@@ -172,6 +172,8 @@ class WatchStream:
         self._stream_reopen_timer = Timer(clock)
         self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
         self._terminal_failure: Failure | None = None
+        self.last_error_message = ""
+        """Why the stream last had to be reopened."""
         self._has_ended = False
         self._last_received_revision = request.start_revision - 1
         """The revision up to which all events have been received from the cluster."""
@@ -299,6 +301,7 @@ class WatchStream:
             self._stream_reopen_timer.start(self._reopen_backoff_seconds, self._reopen_stream)
             self._reopen_backoff_seconds = min(2 * self._reopen_backoff_seconds, BACKOFF_SECONDS_MAX)
             if failure is not None:
+                self.last_error_message = str(error)
                 drop_traceback(failure)
 
     def _reopen_stream(self) -> None:

@@ -57,6 +57,18 @@ class HelpTests(CtlCase):
         for flag in GLOBAL_FLAGS:
             self.assertRegex(output, rf"--{flag.name}\W")
 
+    def test_endpoint_with_a_password_is_refused_before_any_command_quotes_it(self) -> None:
+        for command in ("get a", "endpoint health", "snapshot save a", "--debug defrag"):
+            result = self.run_line(f"--endpoints=http://root:secret/,secret@a:1 {command}")
+            self.assertEqual(1, result.status)
+            self.assertIn("--user", result.errors)
+            self.assertNotIn("secret", result.errors)
+
+    def test_version_flag_names_the_command(self) -> None:
+        result = self.run_line("--version")
+        self.assertEqual(1, result.status)
+        self.assertIn("use the command 'version'", result.errors)
+
     def test_unknown_flag_prints_usage_on_stdout_and_error_on_stderr(self) -> None:
         result = self.run_line("lease grant 5 --nope")
         self.assertEqual((1, "Error: unknown flag: --nope\n\n"), (result.status, result.errors))

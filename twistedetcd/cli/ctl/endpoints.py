@@ -89,11 +89,14 @@ def http_get(ctl: Invocation, endpoint: str, path: str) -> str:
 
 
 async def _health_command(ctl: Invocation) -> None:
-    from twisted.internet.defer import Deferred, gatherResults
+    from twisted.internet.defer import Deferred, FirstError, gatherResults
 
     endpoints = await _selected_endpoints(ctl)
     probes = [Deferred.fromCoroutine(_probe_endpoint_health(ctl, endpoint)) for endpoint in endpoints]
-    results = await gatherResults(probes, consumeErrors=True)
+    try:
+        results = await gatherResults(probes, consumeErrors=True)
+    except FirstError as error:  # such as an invalid endpoint
+        error.subFailure.raiseException()
     unhealthy = [result for result in results if "error" in result]
     if ctl.display.output_format == "simple":
         reason = "is unhealthy: failed to commit proposal:"

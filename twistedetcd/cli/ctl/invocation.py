@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
+from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.ctl.display import OUTPUT_FORMATS, Output, ResponsePrinter
 from twistedetcd.cli.ctl.globals import (
     GLOBAL_FLAGS,
@@ -22,6 +23,7 @@ from twistedetcd.cli.errors import (
     EXIT_UNSUPPORTED_OPTION,
     CommandError,
 )
+from twistedetcd.client.addresses import reject_credentials
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import AuthFailedError, Code, EtcdError, NoPasswordUserError
 from twistedetcd.interfaces import IChannel
@@ -132,6 +134,10 @@ class Invocation:
             if explicit.get(name) == "":
                 raise CommandError(f"empty string is passed to --{name} option", EXIT_BAD_ARGUMENTS)
         settings = {flag.name: explicit.get(flag.name, flag.default_value) for flag in GLOBAL_FLAGS}
+        try:
+            reject_credentials(map(normalize_endpoint, settings["endpoints"]))
+        except ValueError as error:
+            raise CommandError(str(error)) from error
         if not settings["auth-jwt-token"]:
             user, password = settings["user"], settings["password"]
             user, password = resolve_user_and_password(user, password, "Password: ", self.output)
