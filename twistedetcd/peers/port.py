@@ -154,7 +154,7 @@ class PeerPortFactory(Factory):
         self.http = http
         self.rafthttp: PeerPortOwner | None = None
         self.connections: dict[PeerPortProtocol, None] = {}
-        self.idle_connections = IdleConnections()
+        self.idle_connections = IdleConnections(clock.seconds)
         self._log_limiter = log_limiter
         self._close_waiters: list[Deferred[None]] = []
 

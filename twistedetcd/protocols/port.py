@@ -216,7 +216,7 @@ class ClientPortFactory(Factory):
         self._is_listening = False
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
-        self.idle_connections = IdleConnections()
+        self.idle_connections = IdleConnections(clock.seconds)
         self.blocked_connections = BlockedConnections(self._resume_paused_timeout_checks, self.counters)
         self._timeout_check_timer = Timer(clock)
         self._are_timeout_checks_paused = False

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.error import ConnectionDone
+from twisted.internet.error import ConnectionAborted, ConnectionDone
 from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
 
@@ -36,6 +36,12 @@ def close_socket_now(transport: Any) -> None:
         tcp_transport.doWrite()
         if is_write_buffer_empty(tcp_transport):
             tcp_transport.connectionLost(Failure(ConnectionDone()))
+
+
+def reset_socket_now(transport: Any) -> None:
+    """Reset the TCP connection underlying a transport; ``abortConnection`` would free it only later."""
+    if (tcp_transport := _underlying_tcp_transport(transport)) is not None:
+        tcp_transport.connectionLost(Failure(ConnectionAborted()))
 
 
 def has_pending_io(transport: Any) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import json
 import socket
 import ssl
@@ -27,6 +28,7 @@ from twistedetcd.peers import port as peer_port
 from twistedetcd.protocols import linger
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.http1.connections import UNSENT_RESPONSE_SECONDS
 from twistedetcd.protocols.http1.site import (
     HEADER_BYTES_MAX,
     HEADERS_MAX,
@@ -344,6 +346,27 @@ class ClientPortTests(PortCase):
         self.finish_download(large)
         self.connect()
         self.assertFalse(large.is_open)
+
+    def test_full_port_resets_a_connection_whose_response_is_unsent_after_a_minute(self) -> None:
+        """Otherwise fifty frozen clients of the metrics port would fail the liveness probe forever."""
+        self.port.connections_max = 1
+        for request, size in itertools.product((CALL, CALL, CALL + CALL, LAST_CALL), (1, LARGE_BYTES)):
+            if (request, size) == (CALL + CALL, 1):
+                continue  # The second call would be in progress.
+            client = self.start_download(request, size)
+            self.wait(UNSENT_RESPONSE_SECONDS - 1, 1)
+            self.assert_refuses_connections()
+            self.wait(1, 1)
+            self.assertIsNotNone(self.factory.buildProtocol(None))
+            self.assertTrue(client.socket.was_reset, (request, size))
+
+    def test_full_port_spares_old_connections_with_an_unread_stream_or_a_new_request(self) -> None:
+        streaming, calling = self.send(self.call(self.connect()), STREAM), self.call(self.connect())
+        streaming.socket.send_window = 0
+        self.application.requests.pop().write(bytes(LARGE_BYTES))
+        self.wait(HOUR_SECONDS, 10)
+        calling.send(CALL)
+        self.assert_refuses_connections()
 
     def test_response_that_has_stalled_longest_is_ended_beyond_the_limit_on_memory(self) -> None:
         # The largest response is not counted, so three fit.

@@ -15,7 +15,15 @@ from typing import Any, Protocol
 
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import STALL_CHECK_SECONDS, ConnectionBacklog
-from twistedetcd.protocols.writing import close_socket_now, has_pending_io, measure_send_buffer
+from twistedetcd.protocols.writing import (
+    close_socket_now,
+    has_pending_io,
+    measure_send_buffer,
+    reset_socket_now,
+)
+
+UNSENT_RESPONSE_SECONDS = 60.0
+"""How long a complete response may take to be read before a full port takes its slot; as for a request."""
 
 
 class Connection(Protocol):
@@ -28,9 +36,17 @@ class Connection(Protocol):
 
 
 class IdleConnections:
-    """The connections of a port that wait for a request, in the order in which they became idle."""
+    """
+    The connections of a port that have no request in progress, in the order in which they became idle.
 
-    def __init__(self) -> None:
+    Args:
+        now: Returns the monotonic time.
+    """
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._responded_at: OrderedDict[Connection, float] = OrderedDict()
+        """When each connection's last response was complete.  Its client may still have to read it."""
         # A plain dict takes quadratic time when it is emptied from the front.
         self._connections: OrderedDict[Connection, None] = OrderedDict()
 
@@ -42,22 +58,42 @@ class IdleConnections:
         """Record that a connection is in use or closed."""
         self._connections.pop(connection, None)
 
+    def add_response(self, connection: Connection) -> None:
+        """Record that a connection's transport has the whole of a response."""
+        self._responded_at[connection] = self._now()
+
+    def discard_response(self, connection: Connection) -> None:
+        """Record that a connection has begun its next request, or is closed."""
+        self._responded_at.pop(connection, None)
+
     def evict_oldest(self) -> bool:
         """
         Close the connection that has been idle longest, and return whether there was one.
 
         A connection is skipped if a request waits in its socket, or the end of a response in its transport.
-        A request that arrives later is never read, so it is not applied.
+        A request that arrives later is never read, so it is not applied.  If all are skipped, one whose
+        response is overdue is reset, because clients that never read would keep their slots forever.
         """
         oldest = next((one for one in self._connections if not has_pending_io(one.transport)), None)
         if oldest is None:
-            return False
+            return self._reset_overdue()
         self.discard(oldest)
         transport = oldest.transport
         oldest.loseConnection()
         # The reactor accepts a hundred connections in a row, which could use up the file descriptors.
         close_socket_now(transport)
         return True
+
+    def _reset_overdue(self) -> bool:
+        cutoff = self._now() - UNSENT_RESPONSE_SECONDS
+        for connection, responded_at in self._responded_at.items():
+            if responded_at > cutoff:
+                break
+            held_bytes, sent_bytes = measure_send_buffer(connection.transport)
+            if held_bytes > sent_bytes:
+                reset_socket_now(connection.transport)
+                return True
+        return False
 
 
 class BlockedConnections:

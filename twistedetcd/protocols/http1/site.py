@@ -393,7 +393,10 @@ class Channel(HTTPChannel):
 
     def _parse_request_bytes(self, data: bytes) -> None:
         # Some clients send an empty line after a body (RFC 9112, 2.2).
-        self._has_request_begun = self._has_request_begun or bool(data.lstrip(b"\r\n"))
+        if not self._has_request_begun and data.lstrip(b"\r\n"):
+            self._has_request_begun = True
+            if self.idle_connections is not None:
+                self.idle_connections.discard_response(self)
         if self._fast_path_request is None and not self._bytes_fed_to_parser:
             data = _convert_lf_to_crlf(data)
             end = data.find(HEADERS_TERMINATOR) + len(HEADERS_TERMINATOR)
@@ -444,6 +447,7 @@ class Channel(HTTPChannel):
             self.transport.write(response)
         self._fast_path_request = None
         self._has_request_begun = False
+        self._report_response()
         if self._is_draining:
             self.loseConnection()
         elif rest or self._pipelined_input:
@@ -451,6 +455,14 @@ class Channel(HTTPChannel):
             self._schedule_pipelined_input()
         else:
             self._wait_for_input()
+
+    def requestDone(self, request: Any) -> None:
+        self._report_response()
+        super().requestDone(request)
+
+    def _report_response(self) -> None:
+        if self.idle_connections is not None and not self._is_lost:
+            self.idle_connections.add_response(self)
 
     def drain(self) -> None:
         """Close the connection after the response to the request that has begun, or now if there is none."""
@@ -509,9 +521,11 @@ class Channel(HTTPChannel):
         self._pipelined_input_timer.stop()
         self._request_stall_timer.stop()
         self._is_lost = True
-        for connections in (self.idle_connections, self.blocked_connections):
-            if connections is not None:
-                connections.discard(self)
+        if self.idle_connections is not None:
+            self.idle_connections.discard(self)
+            self.idle_connections.discard_response(self)
+        if self.blocked_connections is not None:
+            self.blocked_connections.discard(self)
         if self._lingering_close is not None:
             self._lingering_close.stop()
         cached_request, self._fast_path_request = self._fast_path_request, None
