@@ -233,6 +233,12 @@ class ListenerTests(ServiceCase):
             yield etcd.stopService()
 
     @inlineCallbacks
+    def test_grpc_and_http_ports_share_the_connection_limit(self) -> Any:
+        etcd = yield self.started()
+        ports = etcd._slot.opened.client_ports
+        self.assertIs(ports.factory.idle_connections, ports.http_factory.idle_connections)
+
+    @inlineCallbacks
     def test_client_port_in_use_fails_the_start_and_names_the_address(self) -> Any:
         etcd = yield self.started()
         taken = etcd.client_ports[0].getHost().port

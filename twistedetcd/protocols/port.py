@@ -212,6 +212,8 @@ class ClientPortFactory(Factory):
         self.counters = counters or CallCounters()
         self.counters.active_call_getters.append(self._calls_in_progress)
         self.open_connections = 0
+        self._limit_sharers = [self]
+        """The factories whose open connections count towards ``connections_max``."""
         self.connections_made = 0
         self._is_listening = False
         self.connections: dict[GRPCProtocol, None] = {}
@@ -223,6 +225,11 @@ class ClientPortFactory(Factory):
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
         self.buffers = grpc.PortBuffers()
+
+    def share_connection_limit(self, other: ClientPortFactory) -> None:
+        """Make both ports count and evict each other's connections.  Call it before this one listens."""
+        self.idle_connections, self._limit_sharers = other.idle_connections, other._limit_sharers
+        self._limit_sharers.append(self)
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
         if self._is_full() and self.idle_connections.evict_oldest():
@@ -237,7 +244,8 @@ class ClientPortFactory(Factory):
             self._log.warn(message, max=self.connections_max)
 
     def _is_full(self) -> bool:
-        return self.connections_max is not None and self.open_connections >= self.connections_max
+        open_count = sum(factory.open_connections for factory in self._limit_sharers)
+        return self.connections_max is not None and open_count >= self.connections_max
 
     def doStart(self) -> None:
         super().doStart()

@@ -174,6 +174,8 @@ class ClientPorts(Service):
             connections_max=connection_limit,
             counters=CallCounters(record_refusal=counters.record_refusal),
         )
+        # Otherwise the idle connections of one port would leave the other only the reserved descriptors.
+        self.http_factory.share_connection_limit(self.factory)
 
     def startService(self) -> None:
         super().startService()

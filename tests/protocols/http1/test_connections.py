@@ -327,6 +327,15 @@ class ClientPortTests(PortCase):
         self.assertEqual((False, True), (first.is_open, second.is_open))
         self.assertEqual(1, len(list(events)))
 
+    def test_port_that_shares_the_limit_evicts_idle_connections_of_the_other(self) -> None:
+        grpc_port = ClientPortFactory(self.reactor, Turn(self.reactor), {}, None, connections_max=2)
+        self.port.share_connection_limit(grpc_port)
+        busy, idle = self.send(self.connect(), CALL), self.call(self.connect())
+        self.assertIsNotNone(grpc_port.buildProtocol(None))
+        self.assertEqual((True, False), (busy.is_open, idle.is_open))
+        self.send(self.connect(), CALL)
+        self.assertIsNone(grpc_port.buildProtocol(None))
+
     def test_connection_with_a_request_or_stream_in_progress_is_never_evicted(self) -> None:
         self.port.connections_max = 0
         for request in (CALL[:1], CALL[:-1], CALL, CALL + CALL, STREAM, WEBSOCKET):
