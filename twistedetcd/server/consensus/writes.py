@@ -8,8 +8,9 @@ A write is in one of these states, and only this module moves it to another::
                   v      +--> FORWARDED --+
                  HELD ---+
 
-- ``WAITING``: It waits for its turn in the window, for space in the store, or behind a change of users. Most
-  writes skip this state; `twistedetcd.server.consensus.intake` decides.
+- ``WAITING``: It waits for its turn in the window, which limits the bytes in the later states. Or it waits
+  for space in the store, or behind a change of users. Most writes skip this state;
+  `twistedetcd.server.consensus.intake` decides.
 - ``QUEUED``: Raft gets it at the end of this reactor turn, or after the fsync in flight.
 - ``HELD``: Raft cannot get it, because no leader is connected, leadership is being transferred, or storage is
   overloaded. An fsync that outlasts an election timeout counts as overload.
@@ -18,7 +19,8 @@ A write is in one of these states, and only this module moves it to another::
 - ``ORPHANED``: It was appended or forwarded in an earlier term.
 
 From the last three states it normally ends in `Writes.take`, when the apply loop reaches its entry and
-responds to its client. Otherwise one of these events decides, for the reason with that number:
+responds to its client. Otherwise one of these events decides, for the reason with that number. The closed
+connection is that to the leader; a client that disconnects cancels its writes.
 
 ========= ============ ========= =========== ================= ======== ========
 State     cancellation deadline  new term    closed connection snapshot stop
@@ -32,22 +34,27 @@ ORPHANED  stays 2      fails 4   stays 6     stays 8           stays 9  fails 10
 ========= ============ ========= =========== ================= ======== ========
 
 A write that fails in one of the first three states is never applied. In the others its outcome is unknown.
-No write is ever sent twice: the repetition could overtake later writes, and outlive them.
+No write is ever sent twice: the repetition could overtake later writes, and outlive them. The member calls
+`Writes.sweep` ten times a second, so each time below may be exceeded by that much.
 
 1. Its caller may have moved on, and a late ``Unlock`` would free a lock that the caller has taken again.
-   The `OVERLOAD_EXEMPT_KINDS` go ahead, and so do the writes of peers, whose callers this member cannot see.
+   The `OVERLOAD_EXEMPT_KINDS`, such as a lease revocation, stay until their deadline, and go ahead if a
+   leader appears by then. So do the writes of peers, whose callers this member cannot see.
 2. Raft cannot take an entry back. A queued write goes ahead too, so that a program that closes its client
    right after a put does not lose that put. If it becomes held, rule 1 applies.
 3. A burst may outlast any timeout, so the write waits for as long as the member applies its other writes. It
-   fails once it has waited for a request timeout in which none was applied.
+   fails once it has waited for a request timeout in which none was applied. While a write waits for space
+   in the store, applied writes do not count, because they do not bring its turn closer.
 4. The request timeout, 7 s by default, starts when the write leaves ``WAITING``. The client gets
-   ``etcdserver: request timed out``, with the likely cause if this member knows one.
+   ``etcdserver: request timed out``, with the likely cause if this member knows one. If the member has had
+   no leader the whole time, it gets ``context deadline exceeded``, as from etcd.
 5. No leader has seen it, so any leader will do. The exception is a write that only the leader of one term may
    make, such as the revocation of an expired lease. That fails with `NotPrimaryError`.
 6. The new leader may have the entry, and then commits it with its own first one. Once this member has applied
    that, the write gets `OLD_TERM_GRACE_SECONDS`, or `TRANSFER_GRACE_SECONDS` after a transfer. It then fails
-   with `LeaderFailedError`, well before its deadline. A further new term begins this wait again.
-7. The connection is that to the leader. A write that is sent now would be lost.
+   with `LeaderFailedError` (``request timed out, possibly due to previous leader failure``). A further new
+   term begins this wait again. If no new leader commits an entry in time, the deadline comes first.
+7. A write that is sent now would be lost.
 8. A forwarded write may have arrived, so its client notices nothing yet. It gets its response if the entry
    is applied, and otherwise an error by rule 4 or 6. But the write no longer counts towards the window, or
    the lost writes would block the next ones until their deadlines.
