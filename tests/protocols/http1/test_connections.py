@@ -28,7 +28,7 @@ from twistedetcd.peers import port as peer_port
 from twistedetcd.protocols import linger
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.counting import CallCounters
-from twistedetcd.protocols.http1.connections import UNSENT_RESPONSE_SECONDS
+from twistedetcd.protocols.grpc.response_buffers import UNSENT_RESPONSE_SECONDS
 from twistedetcd.protocols.http1.site import (
     HEADER_BYTES_MAX,
     HEADERS_MAX,
@@ -408,6 +408,20 @@ class ClientPortTests(PortCase):
             self.run_reactor()
         for client in clients:
             self.finish_download(client)
+
+    def test_response_that_trickles_for_over_a_minute_is_ended_only_beyond_the_limit_on_memory(self) -> None:
+        def trickle(seconds: float) -> None:
+            for _ in range(int(seconds)):
+                for client in clients:
+                    client.socket.send_window = 1
+                self.wait(1)
+
+        clients = [self.start_download(), self.start_download()]
+        trickle(2 * UNSENT_RESPONSE_SECONDS)
+        self.assertEqual([], self.refusals)
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", LARGE_BYTES // 2)
+        trickle(1)
+        self.assertEqual([False, True], sorted(client.socket.was_reset for client in clients))
 
     def test_closed_port_has_no_timer_once_its_last_unread_response_is_gone(self) -> None:
         client = self.start_download(LAST_CALL)

@@ -48,6 +48,12 @@ A stream has stalled after three seconds, which lets a waiting read meet etcdctl
 
 Checks are counted instead of seconds, so that a pause of the server is not blamed on its clients.
 """
+UNSENT_RESPONSE_SECONDS = 60.0
+"""
+After this long, a port at its limits may end an HTTP/1.1 response even if its client is still reading.
+
+A transport frees a response only as a whole, so slow readers could otherwise hold any amount of memory.
+"""
 LARGE_BACKLOG_BYTES = 1 << 20
 """Streams that hold more are ended first. A paused watch or snapshot download usually holds less."""
 PROTECTED_BACKLOG_BYTES_MAX = 32 * 1024
@@ -69,10 +75,19 @@ class ConnectionBacklog:
 
     def __init__(self, end: Callable[[], None]) -> None:
         self.end = end
-        self.bytes = self.stalled_checks = self._sent_bytes = 0
+        self.bytes = self.stalled_checks = self._sent_bytes = self._checks = 0
+
+    @property
+    def may_be_ended(self) -> bool:
+        """Whether its client has stalled, or has been reading for too long."""
+        return (
+            self.stalled_checks >= STALLED_CHECKS_MIN
+            or self._checks * STALL_CHECK_SECONDS > UNSENT_RESPONSE_SECONDS
+        )
 
     def update(self, held_bytes: int, sent_bytes: int, is_stall_check: bool) -> None:
         """Record the size of the send buffer, and how much of it is sent."""
+        self._checks += is_stall_check
         if sent_bytes != self._sent_bytes:
             self.stalled_checks = 0
         elif is_stall_check:
@@ -144,7 +159,7 @@ class PortResponseBuffers:
             self.connection_bytes_max = OVERLOAD_CONNECTION_UNREAD_MAX
             stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
             stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-            stalled += [(one, one) for one in http1_backlogs if one.stalled_checks >= STALLED_CHECKS_MIN]
+            stalled += [(one, one) for one in http1_backlogs if one.may_be_ended]
             for stream in choose_streams_to_end(stalled, excess_bytes):
                 if isinstance(stream, ConnectionBacklog):
                     stream.end()

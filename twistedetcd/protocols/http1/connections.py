@@ -14,16 +14,17 @@ from functools import partial
 from typing import Any, Protocol
 
 from twistedetcd.protocols.grpc.counting import CallCounters
-from twistedetcd.protocols.grpc.response_buffers import STALL_CHECK_SECONDS, ConnectionBacklog
+from twistedetcd.protocols.grpc.response_buffers import (
+    STALL_CHECK_SECONDS,
+    UNSENT_RESPONSE_SECONDS,
+    ConnectionBacklog,
+)
 from twistedetcd.protocols.writing import (
     close_socket_now,
     has_pending_io,
     measure_send_buffer,
     reset_socket_now,
 )
-
-UNSENT_RESPONSE_SECONDS = 60.0
-"""How long a complete response may take to be read before a full port takes its slot; as for a request."""
 
 
 class Connection(Protocol):
