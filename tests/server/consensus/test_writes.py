@@ -9,7 +9,7 @@ from twistedetcd.apply.request import LEASE_REVOKE, PUT, Request
 from twistedetcd.errors import LeaderFailedError, NotPrimaryError, StoppedError, TimeoutError
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest, PutRequest
 from twistedetcd.raft.errors import ProposalDroppedError
-from twistedetcd.raft.types import ConfChange, Role
+from twistedetcd.raft.types import ConfChange, Entry, Role
 from twistedetcd.server.consensus import writes as module
 from twistedetcd.server.consensus.writes import (
     OLD_TERM_GRACE_SECONDS,
@@ -201,6 +201,20 @@ class RuleTests(WritesCase):
         self.is_leader_lost = False
         self.flush()
         self.assertEqual(1, len(self.raft.proposed))
+
+    def test_forwarded_write_fails_once_although_a_peer_has_returned_the_same_bytes_object(self):
+        """A deposed leader passes writes on, and a transport within one process need not copy them."""
+        self.raft.role = Role.FOLLOWER
+        self.put()
+        self.flush()
+        [[data]] = self.raft.proposed
+        self.advance(TIMEOUT_SECONDS / 2)
+        self.is_overloaded = True
+        self.intake.queue_forwarded_proposals([Entry(term=0, index=0, data=data)])
+        self.advance(TIMEOUT_SECONDS / 2)
+        self.advance()
+        self.assertEqual(1, self.writes.failed_count)
+        self.assertEqual([data], [write.data for write in self.writes.queued])
 
     def test_forwarded_write_fails_at_its_deadline_although_a_later_one_overtook_it(self):
         self.raft.role, self.is_overloaded = Role.FOLLOWER, True

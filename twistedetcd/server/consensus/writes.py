@@ -505,7 +505,9 @@ class Writes:
         if not (failed := list(writes)):
             return
         for write in failed:
-            if self._by_data_id.pop(id(write.data), None) is None:
+            if self._by_data_id.get(id(write.data)) is write:
+                del self._by_data_id[id(write.data)]
+            else:
                 del self._by_request_id[encoded_request_id(write.data)]
         self.queued = [write for write in self.queued if id(write.data) in self._by_data_id]
         for write in failed:
