@@ -26,6 +26,11 @@ def inventory(hosts, release):
     return [line for number in range(hosts) for line in (f"host{number}:", f"  release: {release}")]
 
 
+def spaced_settings(value):
+    """Return a text that is too short for difflib to ignore its frequent empty lines."""
+    return [line for number in range(99) for line in (f"setting{number} = {value}", "")]
+
+
 def printed(old, new):
     invocation = SimpleNamespace(display=SimpleNamespace(is_hex_output=False))
     before, after = (KeyValue(value="\n".join(lines).encode()) for lines in (old, new))
@@ -55,6 +60,7 @@ class LineMatcherTests(SynchronousTestCase):
         long = inventory(5000, 1)
         for old, new in (
             (inventory(500, 1), inventory(500, 2)),
+            (spaced_settings(1), spaced_settings(2)),
             (long, ["a", *long[:4000], *long[4001:], "z"]),
         ):
             matcher = BoundedLineMatcher(old, new)

@@ -8,6 +8,8 @@ from itertools import accumulate, takewhile
 
 STEPS_PER_LINE = 200
 """Enough to compare texts of 1,000 lines in which every other line has changed."""
+STEPS_MIN = 600_000
+"""Enough for a text of under 200 lines, in which difflib also searches for frequent lines, such as blanks."""
 STEPS_MAX = 2_000_000
 """The limit for one value, which is under a second of CPU time."""
 
@@ -29,7 +31,7 @@ class BoundedLineMatcher(SequenceMatcher[str]):
     def __init__(self, old: Sequence[str], new: Sequence[str]) -> None:
         super().__init__(None, old, new)
         self._old, self._new = old, new
-        self._steps_left = min(STEPS_PER_LINE * (len(old) + len(new)), STEPS_MAX)
+        self._steps_left = min(max(STEPS_MIN, STEPS_PER_LINE * (len(old) + len(new))), STEPS_MAX)
         # A search visits each old line of its region, and at most all positions of that line in the new text.
         self._steps_before_line = [0, *accumulate(1 + len(self.b2j.get(line, ())) for line in old)]
         self.is_shortened = False
