@@ -48,6 +48,13 @@ class ParsingTests(SynchronousTestCase):
         for words in ([], ["stop"], ["start", "--x=1"], ["start", "--endpoints=a"], ["start", "--endpoints"]):
             self.assertRaises(UsageError, parse_gateway_flags, words)
 
+    def test_error_for_an_endpoint_with_credentials_does_not_repeat_the_password(self) -> None:
+        for password in "hunter", "hunter,2", "hunter/2":
+            words = ["start", f"--endpoints=http://root:{password}@a:1"]
+            error = self.assertRaises(UsageError, parse_gateway_flags, words)
+            self.assertIn("cannot contain a user or password", str(error))
+            self.assertNotIn("hunter", str(error))
+
 
 class LoadBalancerTests(SynchronousTestCase):
     """The order in which members are tried."""

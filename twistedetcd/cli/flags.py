@@ -93,7 +93,8 @@ class Flag(NamedTuple):
         try:
             return self.kind.parse(text)
         except ValueError as error:
-            reason = f"invalid argument {quoted(text)} for {quoted(self.display_name)} flag: {error}"
+            argument = "argument" if "@" in text else f"argument {quoted(text)}"  # as in user:password@host
+            reason = f"invalid {argument} for {quoted(self.display_name)} flag: {error}"
             raise CommandLineError(reason) from error
 
 

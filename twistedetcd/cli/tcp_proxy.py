@@ -37,7 +37,7 @@ from twistedetcd.cli.flags import (
     parse_list,
 )
 from twistedetcd.cli.usage import format_options_section
-from twistedetcd.client.dialing import parse_endpoint
+from twistedetcd.client.addresses import parse_endpoint, reject_credentials
 from twistedetcd.config.kinds import parse_lenient_bool
 from twistedetcd.errors import ConfigError, UsageError
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
@@ -66,6 +66,7 @@ def _parse_member_endpoints(text: str) -> list[SRVEndpoint]:
     members = parse_list(text or _DEFAULT_MEMBER_ENDPOINT)
     if not members:
         raise ValueError("the list has no endpoint")
+    reject_credentials(map(normalize_endpoint, members))
     return [SRVEndpoint(*parse_endpoint(normalize_endpoint(member))) for member in members]
 
 

@@ -97,6 +97,7 @@ class MigrationTests(CtlCase):
         self.assert_verdict(0, "every member runs twistedetcd")
         self.assert_verdict(1, "--http-endpoints", "--to=3.6")
         self.assert_verdict(0, "etcd 3.6.17", "--http-endpoints=http://apart:1")
+        self.assert_verdict(1, "cannot contain a user or password", "--http-endpoints=http://a:b@apart:1")
 
     def test_learner_that_rejects_the_inspection_rpc_is_recognized_as_twistedetcd(self):
         """A learner rejects the inspection service, whereas etcd does not implement it."""

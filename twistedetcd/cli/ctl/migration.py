@@ -23,6 +23,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_ARGUMENTS, CommandError
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.printing import format_size
+from twistedetcd.client.addresses import reject_credentials
 from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION, Version
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import Code, EtcdError, NameTooLongError, NotSupportedForLearnerError
@@ -210,7 +211,9 @@ async def _detect_implementation_by_grpc(
     Raises:
         ValueError: None of ``--http-endpoints`` is this member's, and gRPC does not reveal enough.
     """
-    for endpoint in map(normalize_endpoint, ctl.flags["http-endpoints"]):
+    endpoints = [normalize_endpoint(endpoint) for endpoint in ctl.flags["http-endpoints"]]
+    reject_credentials(endpoints)
+    for endpoint in endpoints:
         try:
             number = _fetch_metrics(ctl, endpoint)["etcd_server_id"].labels["server_id"]
         except _HTTP_PROBE_EXCEPTIONS as error:
