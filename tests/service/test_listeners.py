@@ -273,6 +273,24 @@ class ListenerTests(ServiceCase):
         yield self.started("--initial-advertise-peer-urls=http://127.0.0.1:1")
 
     @inlineCallbacks
+    def test_first_start_without_its_certificate_does_not_block_a_start_without_tls(self) -> Any:
+        peer_url = "--initial-advertise-peer-urls=https://127.0.0.1:1"
+        etcd = self.build(peer_url, "--cert-file=absent.pem", "--key-file=absent.pem")
+        etcd._slot.config = dataclasses.replace(
+            etcd._slot.config, listen_client_urls=("https://127.0.0.1:0",)
+        )
+        self.assertRaisesRegex(MemberError, "absent.pem", etcd.startService)
+        etcd = self.build(
+            peer_url, "--peer-cert-file=absent.pem", "--peer-key-file=absent.pem", on_fatal=lambda _: None
+        )
+        etcd._slot.config = dataclasses.replace(etcd._slot.config, listen_peer_urls=("https://127.0.0.1:0",))
+        etcd.startService()
+        error = yield self.assertFailure(etcd.ready, MemberError)
+        self.assertIn("absent.pem", str(error))
+        yield etcd.stopService()
+        yield self.started("--initial-advertise-peer-urls=http://127.0.0.1:1")
+
+    @inlineCallbacks
     def test_member_with_data_waits_for_a_predecessor_that_holds_its_peer_port(self) -> Any:
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]

@@ -22,6 +22,7 @@ from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.sockets.security import client_tls_options, peer_tls_options
 from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
 from twistedetcd.startup.port_checks import check_ports_before_bootstrap, peer_address_groups
 from twistedetcd.util.monotonic import monotonic_reactor
@@ -103,10 +104,12 @@ class MemberSlot:
 
     def _open(self, joined: JoinInfo | None) -> Deferred[None]:
         # The client addresses are left out, because they may appear while the member waits for a quorum.
-        peers = peer_address_groups(self.config) if self.extensions.transport is None else []
-        check_ports_before_bootstrap(self.config, [(self.config.metrics_addresses, False)])
+        config = self.config
+        peers = peer_address_groups(config) if self.extensions.transport is None else []
+        has_peer_tls = any(address.tls for addresses, _ in peers for address in addresses)
+        check_ports_before_bootstrap(config, [(config.metrics_addresses, False)], client_tls_options(config))
         try:
-            check_ports_before_bootstrap(self.config, peers)
+            check_ports_before_bootstrap(config, peers, peer_tls_options(config) if has_peer_tls else None)
         except MemberError:
             return fail()  # as when the transport cannot listen
         owner = MemberOwner(

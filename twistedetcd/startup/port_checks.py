@@ -1,5 +1,5 @@
 """
-Finds a port that cannot be bound before a new member writes anything.
+Finds a port that cannot be bound, or has no usable certificate, before a new member writes anything.
 
 The WAL of an initial member records IDs that are derived from the peer URLs, and a start with other URLs is
 then refused.  A user whose port is taken is likely to change those URLs, so the WAL must not exist yet.
@@ -14,6 +14,7 @@ from twistedetcd.config import Address, Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data.wal_selection import is_first_start
+from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 from twistedetcd.sockets.listening import check_addresses_available
 
 AddressGroups = list[tuple[Sequence[Address], bool]]
@@ -30,11 +31,18 @@ def peer_address_groups(config: Config) -> AddressGroups:
     return [(config.peer_addresses, False)] if config.peer_transport in ("auto", "tcp", "rafthttp") else []
 
 
-def check_ports_before_bootstrap(config: Config, groups: AddressGroups) -> None:
+def check_ports_before_bootstrap(
+    config: Config, groups: AddressGroups, tls: TLSOptions | None = None
+) -> None:
     """
     Raise `MemberError` if the member would bootstrap a cluster, and one of these addresses cannot be bound.
 
     A member that has data is not checked: it may have to wait for a predecessor that still holds its ports.
+
+    Args:
+        config: The member's configuration.
+        groups: The addresses to bind.
+        tls: The options of a TLS port, whose files must load too.
     """
     if config.initial_cluster_state != "new":
         return
@@ -43,6 +51,11 @@ def check_ports_before_bootstrap(config: Config, groups: AddressGroups) -> None:
             return
     except (OSError, MemberError):
         return  # Opening the data fails in the same way, and reports it.
+    if tls is not None and tls.cert_file:
+        try:
+            ServerTLS(tls).load()
+        except TLSFileError as error:
+            raise MemberError(str(error)) from error
     check_addresses_available(
         [([one for one in addresses if _can_be_checked(one)], reuse_port) for addresses, reuse_port in groups]
     )
