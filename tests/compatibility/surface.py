@@ -67,7 +67,7 @@ EXCEPTIONS = {
         "It works, but host is now keyword-only and address takes its position; test_surface covers both."
     ),
 }
-"""Recorded lines that fail the comparison, with the reason.  See also ``docs/upgrading.md``."""
+"""Recorded lines that fail the comparison, with the reason.  See also ``docs/upgrade-notes.md``."""
 
 
 def parameters(target):

@@ -57,7 +57,7 @@ class SurfaceTests(SynchronousTestCase):
         self.assertEqual((0, ""), run_check())
 
     def test_every_release_in_the_manual_is_recorded(self):
-        commits = re.findall(r"\| `([0-9a-f]{7,})` \|", (DOCS / "upgrading.md").read_text())
+        commits = re.findall(r"\| `([0-9a-f]{7,})` \|", (DOCS / "upgrade-notes.md").read_text())
         self.assertEqual(
             {f"surface-{one}.txt" for one in commits},
             {one.name for one in surface.RECORDINGS.glob("surface-*")},
