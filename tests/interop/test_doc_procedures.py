@@ -21,7 +21,6 @@ from tests.tiers import if_long
 DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 400.0
 PORTS = (
-    *(f"{member}{base}" for base in (2379, 2380) for member in range(1, 4)),  # the Procfile's
     *(f"{base}{member}" for base in (2379, 2380) for member in range(1, 8)),
     "2379",
     "2380",
@@ -206,7 +205,7 @@ class ProcedureTests(SynchronousTestCase):
             [
                 ('cp "$DOCS/examples/Procfile" .', ""),
                 ("honcho start > honcho.log 2>&1 &", ""),
-                ("export ETCDCTL_ENDPOINTS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379", ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793", ""),
                 *quiet("until etcdctl endpoint health; do sleep 0.2; done", "kill $!; wait"),
             ]
         )
