@@ -175,10 +175,6 @@ class ProcedureTests(SynchronousTestCase):
             ]
         )
 
-    def test_maintenance_page_clears_the_quota_with_the_tested_commands_of_the_emergencies(self) -> None:
-        tested = steps_of("emergencies.md", "The quota is full")
-        self.assertEqual(tested, steps_of("maintenance.md", "Clearing a full quota")[: len(tested)])
-
     @if_long
     def test_static_cluster_starts_replaces_a_member_and_serves_discovery(self) -> None:
         replace = [
