@@ -73,7 +73,7 @@ class NoOpEntryTests(AlarmScenario):
     flags = (*AlarmScenario.flags, "--snapshot-count=5")
 
     def test_members_restart_after_a_snapshot_of_no_op_entries(self) -> None:
-        """The snapshot used to be newer than the store, which failed the next start."""
+        """A snapshot that is newer than the store would fail the next start."""
         self.change_alarm(pb.AlarmRequest.ACTIVATE, NOSPACE, 5)
         for request in (
             pb.AlarmRequest(),

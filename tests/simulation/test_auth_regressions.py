@@ -105,7 +105,7 @@ class AuthRecoveryTests(AuthScenario):
         self.assertEqual(1, len(self.auth_states()))
 
     def test_auth_changes_are_not_applied_twice_after_a_crash(self) -> None:
-        """They used to be committed without their entry's index, so the auth revisions diverged."""
+        """If they were committed without their entry's index, the auth revisions would diverge."""
         for number in range(3):
             self.request_ok(pb.AuthUserAddRequest(name=f"n{number}", password="x"))
             self.request_ok(pb.AuthUserGrantRoleRequest(user=f"n{number}", role="u"))

@@ -503,7 +503,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
                 if_unset="such peers are rejected; a member whose data directory was restored, or created "
-                "by an early release, only warns.",
+                "by the first 0.1.0, only warns.",
             ),
             Flag(
                 "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."

@@ -95,7 +95,7 @@ class Options(TypedDict, total=False):
     """
     Accept peers whose source address does not match their certificate's subject alternative names
     (SANs). If unset, such peers are rejected; a member whose data directory was restored, or created by
-    an early release, only warns.
+    the first 0.1.0, only warns.
     """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
