@@ -7,10 +7,10 @@ import re
 from math import inf
 from types import SimpleNamespace
 
-from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.api.http.test_routes import HTTPCase
+from tests.api.http.http_case import HTTPCase
+from tests.api.metric_samples import samples
 from tests.server.harness import MemberHarness
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.calls import label
@@ -21,18 +21,6 @@ from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.server import Request
-
-
-def samples(text: bytes) -> dict[str, float]:
-    """Parse a scrape into values keyed by metric name and labels."""
-    found = {}
-    for family in text_string_to_metric_families(text.decode()):
-        for sample in family.samples:
-            labels = ",".join(f"{name}={value}" for name, value in sample.labels.items())
-            # The parser ends the names of all counters with _total.
-            name = sample.name if sample.name.encode() in text else sample.name.removesuffix("_total")
-            found[f"{name}{{{labels}}}" if labels else name] = sample.value
-    return found
 
 
 class MetricsTests(SynchronousTestCase):

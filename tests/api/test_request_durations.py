@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from tests.api.calls import APICase
+from tests.api.metric_samples import samples
 from tests.api.rpc.test_kv import TXN
 from tests.api.test_methods import DELETE, PUT, RANGE
-from tests.api.test_metrics import samples
 from tests.server.harness import HeldWAL, MemberHarness
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics

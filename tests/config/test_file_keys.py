@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.config.test_parsing import parsed
+from tests.config.support import parsed
 from tests.manual import DOCS
 from twistedetcd.config import FILE_KEYS, Config
 from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 from dataclasses import replace
 
-from tests.config.test_parsing import ConfigErrorCase, parsed
+from tests.config.support import ConfigErrorCase, parsed
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.config.test_parsing import ConfigErrorCase, parsed
+from tests.config.support import ConfigErrorCase, parsed
 from twistedetcd.errors import ConfigError
 
 CLIENT = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1")

@@ -18,9 +18,9 @@ from pathlib import Path
 
 from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_base, list_images
 from tests.interop.fork_server import ROOT
+from tests.interop.procedures import DOCS, section
+from tests.interop.releases import unpack_release
 from tests.interop.servers import run
-from tests.interop.test_doc_procedures import DOCS, section
-from tests.interop.test_upgrade import unpack_release
 from twistedetcd import __version__
 
 SCRIPTS = Path(__file__).parent

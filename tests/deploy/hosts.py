@@ -10,8 +10,8 @@ from typing import Any, ClassVar
 
 from tests.deploy import artifacts
 from tests.deploy.sandbox import Sandbox, SandboxCase, eventually
+from tests.interop.procedures import DOCS, section, steps_of
 from tests.interop.servers import script
-from tests.interop.test_doc_procedures import DOCS, section, steps_of
 
 HOSTS = ("m1", "m2", "m3")
 OPERATOR = "operator"

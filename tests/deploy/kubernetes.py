@@ -15,8 +15,8 @@ from tests.certificates import Authority
 from tests.deploy import artifacts
 from tests.deploy.sandbox import Sandbox, SandboxCase, eventually
 from tests.interop.containers import DEPLOY
+from tests.interop.procedures import OMITTED, steps_of
 from tests.interop.servers import script
-from tests.interop.test_doc_procedures import OMITTED, steps_of
 
 CHART = DEPLOY / "helm" / "twistedetcd"
 MEMBERS = ("etcd-0", "etcd-1", "etcd-2")

@@ -11,8 +11,8 @@ from tests.deploy import artifacts
 from tests.deploy.kubernetes import CHART, LOGIN, MEMBERS, SECURE, TLS, KubernetesCase
 from tests.deploy.sandbox import POLL_SECONDS, CommandError, eventually
 from tests.interop.fork_server import ROOT
-from tests.interop.test_doc_procedures import steps_of
-from tests.interop.test_upgrade import RELEASES, SEVENTH_RELEASE
+from tests.interop.procedures import steps_of
+from tests.interop.releases import RELEASES, SEVENTH_RELEASE
 from twistedetcd import __version__
 
 LAST_RELEASE = RELEASES[-1]

@@ -9,8 +9,9 @@ from pathlib import Path
 from tests.apply import uppercase
 from tests.interop.clusters import FAST_ELECTIONS
 from tests.interop.fork_server import ROOT
+from tests.interop.releases import MORE_FLAGS, RUN, SIXTH_RELEASE, unpack_release
 from tests.interop.servers import script, wait_until
-from tests.interop.test_upgrade import MORE_FLAGS, PUT, RUN, SIXTH_RELEASE, UpgradeCase, unpack_release
+from tests.interop.upgrading import PUT, UpgradeCase
 from tests.tiers import if_long
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.cluster.appliers import REWRITES_MARKER

@@ -16,6 +16,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.fork_server import ROOT
+from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX, eventually
 from tests.interop.servers import ENVIRONMENT, free_ports, wait_until
 from tests.interop.test_warnings import VALUE, flip_bit
 from tests.tiers import if_long
@@ -23,19 +24,6 @@ from twistedetcd import prefix, sync
 from twistedetcd.errors import EtcdError, MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
-
-AUTO = "--initial-cluster-state=auto"
-HEALING_SECONDS_MAX = 120.0
-
-
-def eventually(condition, what):
-    """Wait for a condition, which may fail while the cluster changes."""
-
-    def holds():
-        with contextlib.suppress(EtcdError):
-            return condition()
-
-    wait_until(holds, what, seconds_max=HEALING_SECONDS_MAX)
 
 
 class AutoClusterTests(ClusterCase):

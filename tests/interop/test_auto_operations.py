@@ -10,9 +10,10 @@ from urllib.request import urlopen
 
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
+from tests.interop.releases import FOURTH_RELEASE, RUN, unpack_release
+from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX
 from tests.interop.servers import ENVIRONMENT, run, script, wait_until
-from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
-from tests.interop.test_upgrade import FOURTH_RELEASE, RUN, UpgradeCase, unpack_release
+from tests.interop.upgrading import UpgradeCase
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.pb.rpc_pb2 import MoveLeaderRequest

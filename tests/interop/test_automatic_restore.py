@@ -12,10 +12,10 @@ from urllib.request import urlopen
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.backing_up import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
 from tests.interop.clusters import ClusterCase
+from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX
 from tests.interop.servers import free_ports, our_server, wait_until
-from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
-from tests.interop.test_backup import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.errors import EtcdError

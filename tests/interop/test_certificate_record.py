@@ -17,6 +17,7 @@ from OpenSSL import SSL
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.fork_server import ROOT
+from tests.interop.releases import unpack_release
 from tests.interop.servers import (
     CALL_SECONDS_MAX,
     ENVIRONMENT,
@@ -30,7 +31,6 @@ from tests.interop.servers import (
     run,
     wait_until,
 )
-from tests.interop.test_upgrade import unpack_release
 from tests.protocols.tls.comparison import verdicts
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
 from tests.tiers import if_long

@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.containers import DEPLOY, require
 from tests.interop.control_plane import ControlPlane
+from tests.interop.releases import FOURTH_RELEASE, unpack_release
 from tests.interop.servers import run
-from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd import __version__
 from twistedetcd.pb.rpc_pb2 import RangeRequest

@@ -16,8 +16,8 @@ from pathlib import Path
 from twisted.application.service import IServiceCollection
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.procedures import DOCS, transcript
 from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, script
-from tests.interop.test_doc_procedures import DOCS, transcript
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"

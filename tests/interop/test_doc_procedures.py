@@ -9,27 +9,22 @@ import shutil
 import signal
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.procedures import DOCS, OMITTED, Step, section, steps_of
 from tests.interop.servers import ENVIRONMENT, ID, free_ports, script
 from tests.manual import programs
 from tests.tiers import if_long
 
-DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 400.0
 PORTS = (
     *(f"{base}{member}" for base in (2379, 2380) for member in range(1, 8)),
     "2379",
     "2380",
 )
-OMITTED = "...\n"
-"""Output that a page leaves out: the command only has to succeed."""
 _END = "--- that was all ---"
-Step = tuple[str, str]
-"""A command and its output."""
 START_SMALL_MEMBER = [
     (
         "twistedetcd --quota-backend-bytes=4000000 --listen-peer-urls=http://127.0.0.1:2380"
@@ -64,33 +59,6 @@ RESTART_FUNCTION = """restart() {
     until grep -q 'ready to serve client requests' member.log; do kill -0 $member || return; sleep 0.2; done
 }"""
 """Stands in for ``systemctl restart etcd``, with ``settings`` as the environment file."""
-
-
-def section(path: Path, heading: str = "") -> str:
-    """Return a page's text from a heading to the next one of any level, or else the whole page."""
-    text = path.read_text()
-    if heading:
-        _, text = re.split(rf"^#+ {heading}\n", text, flags=re.MULTILINE)
-        text = re.split(r"^#+ ", text, flags=re.MULTILINE)[0]
-    return text
-
-
-def transcript(path: Path, heading: str = "") -> list[Step]:
-    """Return the commands of a page or section in order, each on one line and paired with its output."""
-    found: list[Step] = []
-    for block in re.findall(r"^ *```console\n(.*?)^ *```$", section(path, heading), re.DOTALL | re.MULTILINE):
-        joined = textwrap.dedent(block).replace("\\\n", "")
-        for command in re.split(r"^\$ ", joined, flags=re.MULTILINE)[1:]:
-            line, _, printed = command.partition("\n")
-            found.append((line, printed))
-    return found
-
-
-def steps_of(page: str, heading: str = "") -> list[Step]:
-    """Return the commands of a page or section of the manual, which must have some."""
-    steps = transcript(DOCS / page, heading)
-    assert steps, (page, heading)
-    return steps
 
 
 def quiet(*commands: str) -> list[Step]:

@@ -12,12 +12,12 @@ from tempfile import TemporaryDirectory
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.examples import PARTS, install_plugins
+from tests.interop.backing_up import SHORT_QUIET_PERIOD, wait_for_log
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
+from tests.interop.procedures import steps_of
+from tests.interop.self_managing import AUTO, eventually
 from tests.interop.servers import ENVIRONMENT, script, wait_until
-from tests.interop.test_auto_cluster import AUTO, eventually
-from tests.interop.test_backup import SHORT_QUIET_PERIOD, wait_for_log
-from tests.interop.test_doc_procedures import steps_of
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.backends.berkeleydb import db

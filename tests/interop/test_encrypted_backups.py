@@ -13,11 +13,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import utl
 from tests.backup.keys import generate_key
+from tests.interop.backing_up import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
 from tests.interop.clusters import ClusterCase
+from tests.interop.fork_server import ROOT
+from tests.interop.releases import LINK, RUN, SIXTH_RELEASE, unpack_release
+from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX
 from tests.interop.servers import our_server, script, wait_until
-from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
-from tests.interop.test_backup import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
-from tests.interop.test_upgrade import LINK, ROOT, RUN, SIXTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.backup.catalog import find_timelines

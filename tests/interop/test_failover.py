@@ -11,8 +11,9 @@ from pathlib import Path
 from tests.interop.clusters import FAST_ELECTIONS
 from tests.interop.fork_server import ROOT
 from tests.interop.proxy import Proxy
+from tests.interop.releases import RUN, unpack_release
 from tests.interop.servers import ENVIRONMENT
-from tests.interop.test_upgrade import RUN, UpgradeCase, unpack_release
+from tests.interop.upgrading import UpgradeCase
 from tests.tiers import if_long
 
 FAULT_SECONDS = 4.0

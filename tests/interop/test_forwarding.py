@@ -1,9 +1,9 @@
 """A follower forwards a burst of large writes to a leader that is slow to read them."""
 
+from tests.interop.backing_up import metric
 from tests.interop.clusters import ClusterCase
 from tests.interop.requests import KV
 from tests.interop.servers import open_channel, wait_until
-from tests.interop.test_backup import metric
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 

@@ -14,8 +14,8 @@ import yaml
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.containers import DEPLOY, ContainerCase, Sandbox, require
+from tests.interop.procedures import steps_of
 from tests.interop.servers import reference_etcd, reference_series, run, wait_until
-from tests.interop.test_doc_procedures import steps_of
 from tests.manual import manifests
 from tests.tiers import if_long
 

@@ -16,9 +16,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import Members
 from tests.interop.containers import require
+from tests.interop.procedures import DOCS
 from tests.interop.requests import KV
 from tests.interop.servers import ENVIRONMENT, Server, free_ports, reference_tool, run, wait_until
-from tests.interop.test_doc_procedures import DOCS
 from tests.interop.watch_scripts import Stream
 from tests.tiers import if_long
 from twistedetcd import aio

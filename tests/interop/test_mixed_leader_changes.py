@@ -7,8 +7,8 @@ from threading import Event
 
 from tests.interop.clusters import ClusterCase
 from tests.interop.mixed_cluster import TwoPrograms, send
+from tests.interop.releases import NINTH_RELEASE, unpack_release
 from tests.interop.servers import reference_etcd, wait_until
-from tests.interop.test_upgrade import NINTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2 as pb
 

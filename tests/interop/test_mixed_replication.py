@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.interop.clusters import ClusterCase
 from tests.interop.mixed_cluster import TwoPrograms, eventually
 from tests.interop.proxy import Proxy
+from tests.interop.releases import SEVENTH_RELEASE, unpack_release
 from tests.interop.servers import reference_etcd
-from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberPromoteRequest
 

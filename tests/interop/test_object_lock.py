@@ -14,9 +14,9 @@ from botocore.exceptions import ClientError
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import utl
+from tests.interop.backing_up import SeaweedFSMixin, put, served_state, stored_state, wait_for_log
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import our_server
-from tests.interop.test_backup import SeaweedFSMixin, put, served_state, stored_state, wait_for_log
 from tests.tiers import if_long
 from twistedetcd.backup.targets import open_target
 

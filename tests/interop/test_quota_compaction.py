@@ -16,17 +16,9 @@ from twisted.python.reflect import requireModule
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, PUT_SECONDS_MAX, RANGE, RETRY_SECONDS
 from tests.interop.fork_server import ROOT
+from tests.interop.releases import FIFTH_RELEASE, FOURTH_RELEASE, MORE_FLAGS, RUN, unpack_release
 from tests.interop.servers import call, open_channel, wait_until
-from tests.interop.test_upgrade import (
-    ALARM,
-    FIFTH_RELEASE,
-    FOURTH_RELEASE,
-    MORE_FLAGS,
-    NO_SPACE,
-    RUN,
-    UpgradeCase,
-    unpack_release,
-)
+from tests.interop.upgrading import ALARM, NO_SPACE, UpgradeCase
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
 

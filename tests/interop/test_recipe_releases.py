@@ -11,7 +11,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import TestCase
 
-from tests.interop.test_upgrade import FIFTH_RELEASE, FOURTH_RELEASE, RELEASES, ROOT, unpack_release
+from tests.interop.fork_server import ROOT
+from tests.interop.releases import FIFTH_RELEASE, FOURTH_RELEASE, RELEASES, unpack_release
 from tests.tiers import if_long
 from twistedetcd import aio, prefix
 from twistedetcd.testing.server import ServerMixin

@@ -9,24 +9,24 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import ranges, utl
 from tests.backup.keys import generate_key
-from tests.interop.servers import our_server, wait_until
-from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
-from tests.interop.test_auto_operations import AutoCase
-from tests.interop.test_backup import call, put, served_state, wait_for_log
-from tests.interop.test_snapshot import SNAPSHOT
-from tests.interop.test_upgrade import (
+from tests.interop.backing_up import call, put, served_state, wait_for_log
+from tests.interop.fork_server import ROOT
+from tests.interop.releases import (
     EIGHTH_RELEASE,
     FIFTH_RELEASE,
     LINK,
     NINTH_RELEASE,
     RELEASES,
-    ROOT,
     RUN,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
-    UpgradeCase,
     unpack_release,
 )
+from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX
+from tests.interop.servers import our_server, wait_until
+from tests.interop.test_auto_operations import AutoCase
+from tests.interop.test_snapshot import SNAPSHOT
+from tests.interop.upgrading import UpgradeCase
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.errors import EtcdError

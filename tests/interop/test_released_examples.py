@@ -15,8 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.client import test_doc_examples
 from tests.compatibility.surface import RECORDINGS
 from tests.interop import test_auto_cluster, test_examples, test_greeter, test_web_examples
+from tests.interop.releases import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack_release
 from tests.interop.servers import ENVIRONMENT
-from tests.interop.test_upgrade import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack_release
 from tests.tiers import if_long
 
 RELEASES = sorted(path.stem.removeprefix("surface-") for path in RECORDINGS.glob("surface-*.txt"))

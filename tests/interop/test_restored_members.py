@@ -6,8 +6,8 @@ from pathlib import Path
 import grpc
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, RANGE, ClusterCase
+from tests.interop.releases import FOURTH_RELEASE, unpack_release
 from tests.interop.servers import READY, our_server, reference_tool, run, script, wait_until
-from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 

@@ -17,8 +17,8 @@ import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
+from tests.interop.procedures import DOCS
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
-from tests.interop.test_doc_procedures import DOCS
 from tests.service.support import config_of
 from tests.tiers import if_long
 

@@ -18,7 +18,7 @@ from benchmarks.harness.processes import BenchError, ChildProcesses
 from benchmarks.harness.programs import checkout_program, etcd_program, find_etcds, our_program
 from benchmarks.harness.servers import SERVER_ERRORS, find_leader
 from tests.interop.fork_server import ROOT
-from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
+from tests.interop.releases import SEVENTH_RELEASE, unpack_release
 from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2 as pb
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from tests.certificates import Authority
 from tests.interop.clusters import PUT, ClusterCase, Members
+from tests.interop.self_managing import AUTO
 from tests.interop.servers import Server, wait_until
-from tests.interop.test_auto_cluster import AUTO
 from tests.tiers import if_long
 from twistedetcd.cli.utl.main import run
 from twistedetcd.pb.rpc_pb2 import PutRequest

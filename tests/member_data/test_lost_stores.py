@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.internet.defer import inlineCallbacks
 
-from tests.cli.utl.test_commands import UtlCase
+from tests.cli.utl.support import UtlCase
 from tests.service.support import ServiceCase, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend

@@ -7,7 +7,7 @@ twistedetcd also on its own RPC route.  etcd's prober sends none.
 
 import re
 
-from tests.peers.test_port import MESSAGE, THEIRS
+from tests.peers.port_support import MESSAGE, THEIRS
 from tests.peers.test_rafthttp import SNAPSHOT, STREAM, URLS, AutoCase, request
 from twistedetcd.peers.rafthttp.codec import StreamType, encode
 from twistedetcd.wire import encode_message

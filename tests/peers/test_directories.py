@@ -5,7 +5,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.peers.test_rafthttp_conformance import make_transport
+from tests.peers.rafthttp_support import make_transport
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.conventions.history import History

@@ -4,7 +4,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.garbage import stop_collector, take_cycles
-from tests.peers.test_rafthttp_conformance import make_transport
+from tests.peers.rafthttp_support import make_transport
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.error import ConnectionLost
 
-from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, RemoteEnd
+from tests.peers.port_support import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, RemoteEnd
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.peers.native.connection import PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX

@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.peers.test_rafthttp_conformance import LIMITS, make_transport
+from tests.peers.rafthttp_support import LIMITS, make_transport
 from twistedetcd.peers import outbox
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.raft.types import Entry, Message, MessageType

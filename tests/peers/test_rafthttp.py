@@ -7,8 +7,8 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import alsoProvides
 
-from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase
-from tests.peers.test_rafthttp_conformance import make_transport
+from tests.peers.port_support import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase
+from tests.peers.rafthttp_support import make_transport
 from twistedetcd.errors import UnsupportedError
 from twistedetcd.interfaces import IVersionReporter
 from twistedetcd.peers.limits import PeerConnectionLimits

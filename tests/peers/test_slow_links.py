@@ -2,7 +2,7 @@
 
 from twisted.internet.protocol import Factory
 
-from tests.peers.test_port import CLUSTER, MESSAGE, OURS, THEIRS, PeerPortCase, RemoteEnd
+from tests.peers.port_support import CLUSTER, MESSAGE, OURS, THEIRS, PeerPortCase, RemoteEnd
 from tests.peers.test_rafthttp import REPLY, URLS, AutoCase, request
 from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import FrameKind, Hello, Lane, frame

@@ -7,7 +7,7 @@ from tests.logs import captured_logs
 from tests.retries import case
 from tests.retries.case import WORK, RetryMixin
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_automatic_restore import RestoreScenario
+from tests.simulation.restore_scenario import RestoreScenario
 from tests.tiers import extended
 from twistedetcd.backup import rehearsal, snapshots
 from twistedetcd.backup.writer import TimelineWriter

@@ -9,7 +9,7 @@ from twisted.internet.defer import fail
 from twisted.internet.error import ConnectionRefusedError
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.peers.test_rafthttp_conformance import make_transport
+from tests.peers.rafthttp_support import make_transport
 from tests.retries.case import WORK, RetryMixin
 from tests.tiers import extended
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot

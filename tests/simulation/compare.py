@@ -14,7 +14,8 @@ from os import cpu_count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.interop.test_upgrade import ROOT, unpack_release
+from tests.interop.fork_server import ROOT
+from tests.interop.releases import unpack_release
 
 SEED_COUNTS = {(): 30, ("--drills",): 10, ("--auto",): 10}
 """How many seeds run with each set of options."""

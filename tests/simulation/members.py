@@ -7,7 +7,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from tests.simulation.test_machine import ClusterScenario
+from tests.simulation.scenario import ClusterScenario
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN

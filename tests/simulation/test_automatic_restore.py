@@ -6,7 +6,7 @@ from dataclasses import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation.test_auto_cluster import AutoScenario
+from tests.simulation.restore_scenario import RestoreScenario
 from tests.tiers import LONG, if_long
 from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
@@ -20,41 +20,8 @@ from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 from twistedetcd.startup.restoring import staging
 from twistedetcd.testing.simulation.auto.forks import recover
-from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS, SimulatedBackups
 from twistedetcd.testing.simulation.auto.shell import find_commands, run_command
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
-
-
-class RestoreScenario(AutoScenario):
-    def create(self, *flags):
-        super().create(*RESTORE_FLAGS, *flags)
-        self.backups = SimulatedBackups(self.cluster)
-        self.files = self.backups.storage.content_by_name
-
-    def form(self):
-        super().form()
-        self.wait_for_backups()
-
-    def wait_for_backups(self):
-        self.run_for(7)
-        self.wait_until(self.backups.is_complete, 60)
-
-    def configure(self, machines=None, **changes):
-        for machine in machines or self.machines:
-            machine.config = replace(machine.config, **changes)
-
-    def lose_all(self):
-        for machine in self.machines:
-            machine.wipe()
-
-    def assert_restored(self, keys=(b"kept",)):
-        self.wait_until(lambda: any(one.is_serving for one in self.machines), 90)
-        self.assertEqual(list(keys), self.keys(next(one for one in self.machines if one.is_serving)))
-
-    def assert_waits(self, text, seconds=10):
-        self.run_for(seconds)
-        self.assertEqual([], [one for one in self.machines if one.is_serving])
-        self.assert_logged(text)
 
 
 class RestoreTests(RestoreScenario):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.simulation.test_auto_cluster import AutoScenario
+from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.test_upgrades import CANCEL, UpgradeScenario
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS

@@ -2,8 +2,8 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_auto_cluster import AutoScenario
 from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits

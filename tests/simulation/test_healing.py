@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.test_machine import ClusterScenario
+from tests.simulation.scenario import ClusterScenario
 from tests.tiers import quick
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, PutRequest, PutResponse
 from twistedetcd.testing.simulation.calls import NetworkConditions

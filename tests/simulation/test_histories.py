@@ -5,7 +5,7 @@ from dataclasses import replace
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation.test_auto_cluster import AutoScenario
+from tests.simulation.auto_scenario import AutoScenario
 from tests.tiers import if_long
 from twistedetcd.cluster.member import Member
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL

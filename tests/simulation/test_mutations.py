@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.detection import until_detected
-from tests.simulation.test_machine import ClusterScenario
+from tests.simulation.scenario import ClusterScenario
 from tests.tiers import if_long
 from twistedetcd.api.long_running import LongRunningCall
 from twistedetcd.api.rpc import kv

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.warning_texts import is_brief
 from tests.simulation.offline_tools import using_disk_of
-from tests.simulation.test_automatic_restore import RestoreScenario
+from tests.simulation.restore_scenario import RestoreScenario
 from tests.tiers import if_long
 from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.simulation.test_automatic_restore import RestoreScenario
+from tests.simulation.restore_scenario import RestoreScenario
 from twistedetcd.backup import rehearsal, seed_uploads
 from twistedetcd.config import parse
 from twistedetcd.pb.rpc_pb2 import PutRequest

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from tests.simulation.test_auto_cluster import AutoScenario
-from tests.simulation.test_automatic_restore import RestoreScenario
+from tests.simulation.auto_scenario import AutoScenario
+from tests.simulation.restore_scenario import RestoreScenario
 from tests.tiers import quick
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import ROOT

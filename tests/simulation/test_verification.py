@@ -5,8 +5,8 @@ from contextlib import closing
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_auto_cluster import AutoScenario
 from tests.simulation.test_warnings import WarningAssertions, WarningScenario
 from tests.tiers import LONG
 from twistedetcd.errors import StoreDamagedError

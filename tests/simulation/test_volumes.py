@@ -1,6 +1,6 @@
 """Volumes of a self-managing cluster that arrive late, return, or have lost a part."""
 
-from tests.simulation.test_auto_cluster import AutoScenario
+from tests.simulation.auto_scenario import AutoScenario
 from tests.tiers import if_long
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.small import read_file, replace_file

@@ -2,8 +2,8 @@
 
 import errno
 
+from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario, is_message
-from tests.simulation.test_auto_cluster import AutoScenario
 from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.config.test_parsing import parsed
+from tests.config.support import parsed
 from tests.logs import captured_logs
 from twistedetcd.config import Config
 from twistedetcd.errors import UsageError

@@ -3,7 +3,7 @@
 from twisted.internet.testing import StringTransport
 from wsproto.events import TextMessage
 
-from tests.api.http.test_gateway import GatewayCase
+from tests.api.http.gateway_case import GatewayCase
 from tests.api.http.test_gateway_header_cache import request
 from tests.api.http.test_gateway_streams import chunk
 from tests.api.http.test_gateway_websocket import CREATE, Browser

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.api.http.test_routes import HTTPCase
+from tests.api.http.http_case import HTTPCase
 from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.routes import site
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 
-from tests.api.http.test_routes import HTTPCase
+from tests.api.http.http_case import HTTPCase
 from twistedetcd.api.http.routes import site
 
 

@@ -7,12 +7,11 @@ import re
 from typing import Any
 
 from twisted.internet.error import ConnectionDone
-from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.api.http.test_routes import HTTPCase
-from tests.api.test_metrics import samples
+from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
+from tests.api.metric_samples import samples
 from twistedetcd.api.http.gateway.mapping import (
     JSON_SLICE_BYTES,
     JSONMappingError,
@@ -21,18 +20,11 @@ from twistedetcd.api.http.gateway.mapping import (
     encode_in_slices,
     parse_json_document,
 )
-from twistedetcd.api.http.gateway.resource import Gateway
-from twistedetcd.api.http.routes import site
-from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics
-from twistedetcd.api.metrics.calls import label
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Member
-from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.util.work import run_to_completion
-
-MESSAGE_BYTES_MAX = 100_000
 
 
 def parse_json(text: str, message: Any) -> Any:
@@ -106,35 +98,6 @@ class JSONMappingTests(SynchronousTestCase):
                     break
                 slices += 1
             self.assertEqual(message.ByteSize() // JSON_SLICE_BYTES > 0, slices > 1)
-
-
-class GatewayCase(HTTPCase):
-    """A member that serves the JSON gateway."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.site.doStop()
-        member = self.running.member
-        self.counters = CallCounters(label)
-        gateway = Gateway(member, methods(member, 128), MESSAGE_BYTES_MAX, counters=self.counters)
-        self.site = site(member, self.running.clock, gateway=gateway)
-        self.site.doStart()
-
-    def begin(self, path: str, body: bytes, *headers: str) -> tuple[Any, StringTransport]:
-        """Send a request; the turn does not end yet."""
-        protocol, transport = self.connect()
-        lines = [f"POST {path} HTTP/1.1", "Host: x", f"Content-Length: {len(body)}", *headers, "", ""]
-        protocol.dataReceived("\r\n".join(lines).encode() + body)
-        return protocol, transport
-
-    def post(self, path: str, body: Any, *headers: str) -> tuple[int, Any]:
-        """Send a request and return the HTTP status and the decoded JSON body."""
-        data = body if isinstance(body, bytes) else json.dumps(body).encode()
-        _, transport = self.begin(path, data, *headers)
-        self.running.end_turn()
-        head, _, response = transport.value().partition(b"\r\n\r\n")
-        self.assertIn(b"Content-Type: application/json", head)
-        return int(head.split()[1]), json.loads(response)
 
 
 class CallMetricsTests(GatewayCase):

@@ -13,7 +13,7 @@ import h11
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from tests.api.http.test_gateway import GatewayCase
+from tests.api.http.gateway_case import GatewayCase
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADER_CACHE_ENTRIES_MAX,

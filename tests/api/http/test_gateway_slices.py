@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.api.http.test_gateway import GatewayCase
+from tests.api.http.gateway_case import GatewayCase
 from tests.api.http.test_gateway_streams import results
 from twistedetcd.api.http.gateway import call, incoming, mapping
 from twistedetcd.api.http.gateway.sliced_json import SlicedJSONParser

@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.api.http.test_gateway import MESSAGE_BYTES_MAX, GatewayCase
+from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
 from tests.protocols.client import START, Responses, data, headers
 from twistedetcd.api.http.gateway.incoming import JSONDocumentSplitter
 from twistedetcd.protocols.port import ClientPortFactory

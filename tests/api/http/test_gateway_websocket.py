@@ -19,7 +19,7 @@ from wsproto.events import (
     TextMessage,
 )
 
-from tests.api.http.test_gateway import MESSAGE_BYTES_MAX, GatewayCase
+from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
 
 CREATE = '{"create_request": {"key": "%s"}}'
 

@@ -7,8 +7,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.logger import formatEvent
 
-from tests.api.http.test_routes import HTTPCase, Response
-from tests.api.test_metrics import samples
+from tests.api.http.http_case import HTTPCase, Response
+from tests.api.metric_samples import samples
 from tests.logs import captured_logs
 from twistedetcd.errors import BackendError
 from twistedetcd.pb.rpc_pb2 import AlarmType

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from tests.api.calls import APICase, FakeStream
-from tests.api.test_metrics import samples
+from tests.api.metric_samples import samples
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.rpc import watch as module

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.trial.unittest import SkipTest
 
 from tests.cli.ctl import CtlCase
-from tests.cli.utl.test_commands import UtlCase
+from tests.cli.utl.support import UtlCase
 from tests.service.support import put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.errors import DataDamagedError

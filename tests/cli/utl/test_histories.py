@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.internet.defer import ensureDeferred, inlineCallbacks
 
-from tests.cli.utl.test_commands import PEER_URL_PREFIX, UtlCase
+from tests.cli.utl.support import PEER_URL_PREFIX, UtlCase
 from tests.service.support import propose, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend

@@ -7,7 +7,7 @@ from unittest import mock
 
 from twisted.internet.defer import inlineCallbacks
 
-from tests.cli.utl.test_commands import UtlCase
+from tests.cli.utl.support import UtlCase
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, DataDirectory
 from twistedetcd.files.local import LocalFiles

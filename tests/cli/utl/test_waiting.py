@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from types import SimpleNamespace
 
-from tests.cli.utl.test_commands import UtlCase
+from tests.cli.utl.support import UtlCase
 from twistedetcd.cli.utl import waiting
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.locks import lock_database

@@ -12,8 +12,9 @@ import grpc
 
 from tests.interop.clusters import RANGE, Members
 from tests.interop.fork_server import ROOT
+from tests.interop.releases import unpack_release
 from tests.interop.servers import CALL_SECONDS_MAX, Server, open_channel, reference_etcd, wait_until
-from tests.interop.test_upgrade import AUTH, unpack_release
+from tests.interop.upgrading import AUTH
 from twistedetcd.pb import rpc_pb2 as pb
 
 CHECKOUT, ETCD = "checkout", "etcd"

@@ -23,7 +23,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET
 
 from tests.logs import captured_logs
-from tests.protocols.tls.test_contexts import TLSCase
+from tests.protocols.tls.support import TLSCase
 from twistedetcd.peers import port as peer_port
 from twistedetcd.protocols import linger
 from twistedetcd.protocols.grpc import response_buffers

@@ -9,7 +9,7 @@ from twisted.internet.protocol import Factory
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from tests.protocols.tls.handshake import Side, TLSHarness
-from tests.protocols.tls.test_contexts import TLSCase
+from tests.protocols.tls.support import TLSCase
 from twistedetcd.protocols.tls.admission import CertificateCheckFactory
 from twistedetcd.protocols.tls.certificates import describe_certificate
 from twistedetcd.protocols.tls.fields import Certificate

@@ -12,7 +12,7 @@ from twisted.internet.testing import StringTransportWithDisconnection
 from twisted.python.failure import Failure
 
 from tests.protocols.tls.handshake import TLSHarness
-from tests.protocols.tls.test_contexts import TLSCase
+from tests.protocols.tls.support import TLSCase
 from twistedetcd.protocols.linger import LINGER_SECONDS
 from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS, ClientPortFactory
 from twistedetcd.protocols.tls.handshakes import SecureFactory

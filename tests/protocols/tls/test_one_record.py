@@ -10,7 +10,7 @@ from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOProtocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.tls.record_peer import ALERT, DATA, HANDSHAKE, UNLIMITED, Session
-from tests.protocols.tls.test_contexts import TLSCase
+from tests.protocols.tls.support import TLSCase
 from twistedetcd.protocols.tls.handshakes import UnbufferedTLSTransport
 from twistedetcd.protocols.tls.one_record import RecordBoundaries
 from twistedetcd.protocols.writing import write_and_flush

@@ -5,7 +5,7 @@ from random import Random
 from OpenSSL import SSL
 
 from tests.protocols.tls.handshake import TLSHarness
-from tests.protocols.tls.test_contexts import TLSCase
+from tests.protocols.tls.support import TLSCase
 
 
 class BatchReadingTests(TLSCase):

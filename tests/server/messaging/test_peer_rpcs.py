@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation.test_machine import ClusterScenario
+from tests.simulation.scenario import ClusterScenario
 from twistedetcd import errors
 from twistedetcd.peers.rafthttp.rpc import ETCD_RPC_FUNCTIONS_BY_KIND
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
