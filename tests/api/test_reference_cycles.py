@@ -8,7 +8,7 @@ from unittest import skipIf
 from tests.api.calls import APICase
 from tests.apply.harness import op_put, op_range
 from tests.garbage import stop_collector, take_cycles
-from tests.interop.test_freed_on_close import CALLS as ALL_CALLS
+from tests.interop.protocols.test_freed_on_close import CALLS as ALL_CALLS
 from tests.protocols.client import START, reset
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.pb import rpc_pb2 as pb

@@ -3,7 +3,8 @@ JSON API calls that stream or whose responses vary between runs, and a recorder 
 
     python -m tests.interop.jsonstreams 127.0.0.1:2379 > tests/interop/jsonstreams.jsonl
 
-The member must be new and named m1.  `tests.interop.test_jsonstreams` replays the calls against twistedetcd.
+The member must be new and named m1.  `tests.interop.comparisons.test_jsonstreams` replays the calls
+against twistedetcd.
 """
 
 from __future__ import annotations

@@ -5,6 +5,6 @@ A server that refuses everything never gives a wrong result, so checks of safety
 The drills check that a call fails only if a fault reached it.
 
 `loads` and `disturbances` hold the tables, `rule` says whether a call was allowed to fail, and `drill`
-runs one disturbance on a `cluster`.  ``make drills`` compares servers, and `tests.interop.test_drills`
+runs one disturbance on a `cluster`.  ``make drills`` compares servers, and `tests.interop.drills.test_drills`
 asserts the rule.
 """

@@ -1,8 +1,8 @@
 """
 Third-party clients of the JSON API, each in its own virtual environment.
 
-The programs in this package run in those environments; `tests.interop.test_json_clients` has their expected
-results.
+The programs in this package run in those environments; `tests.interop.clients.test_json_clients` has
+their expected results.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from twistedetcd.protocols.tls.certificates import read_certificates
 RECORD = Path(__file__).with_name("verdicts.txt")
 ROLES = "CPcp"
 HEADER = """\
-# Recorded by tests/interop/test_certificate_record.py from {version}.
+# Recorded by tests/interop/protocols/test_certificate_record.py from {version}.
 # The columns are etcd's verdict, that of twistedetcd 0.5.0, and the case. A letter means accepted:
 #   C  by the client port, over TLS 1.3     c  by a client that dials 127.0.0.1, over TLS 1.3
 #   P  by the peer port, over TLS 1.2       p  by a member that dials the peer localhost, over TLS 1.3

@@ -11,8 +11,8 @@ from packaging.requirements import Requirement
 
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
+from tests.interop.monitoring.test_tracing import Collector
 from tests.interop.servers import run, wait_until
-from tests.interop.test_tracing import Collector
 from tests.tiers import if_long
 
 MAIN = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from twistedetcd.tap import main; main()"

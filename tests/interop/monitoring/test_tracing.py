@@ -16,8 +16,8 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2_grpc import (
     add_TraceServiceServicer_to_server,
 )
 
+from tests.interop.process.test_process import PUT, RANGE, ProcessCase
 from tests.interop.servers import wait_until
-from tests.interop.test_process import PUT, RANGE, ProcessCase
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 
 TRACE, CALLER = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"

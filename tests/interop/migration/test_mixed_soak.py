@@ -18,10 +18,10 @@ import grpc
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import Authority
+from tests.interop.migration.test_mixed_safety import require_recent_etcd
 from tests.interop.mixed_cluster import PASSWORD, MixedMembers, eventually, send
 from tests.interop.proxy import Proxy
 from tests.interop.servers import open_channel, reference_series, script, wait_until
-from tests.interop.test_mixed_safety import require_recent_etcd
 from tests.tiers import if_long
 from twistedetcd.errors import Code
 from twistedetcd.pb import rpc_pb2 as pb

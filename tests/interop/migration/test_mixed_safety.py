@@ -154,7 +154,7 @@ class MembershipTests(MixedCase):
         members.assert_identical()
 
     def start_with_applier(self, *names):
-        path = Path(__file__).parents[2] / "examples" / "parts"
+        path = Path(__file__).parents[3] / "examples" / "parts"
         program = ["env", f"PYTHONPATH={path}", script("twistedetcd"), "--applier=value-limit:bytes=100"]
         return self.start(*names, program=program)
 

@@ -11,9 +11,9 @@ from urllib.request import urlopen
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.clients.test_client_lifetime import run_python
+from tests.interop.manual.test_examples import EXAMPLES
 from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, wait_until
-from tests.interop.test_client_lifetime import run_python
-from tests.interop.test_examples import EXAMPLES
 from tests.tiers import if_long
 from twistedetcd.testing.server import ServerMixin
 

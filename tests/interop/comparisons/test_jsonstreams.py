@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.jsonstreams import CALLS, send
 from tests.interop.servers import our_server
 
-RECORDED = Path(__file__).with_name("jsonstreams.jsonl")
+RECORDED = Path(__file__).parents[1] / "jsonstreams.jsonl"
 
 
 class JSONStreamsTests(SynchronousTestCase):

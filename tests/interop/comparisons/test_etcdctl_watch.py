@@ -9,9 +9,9 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.comparisons.test_etcdctl import NORMALISERS
 from tests.interop.requests import KV
 from tests.interop.servers import ENVIRONMENT, Server, etcdctls, our_server, reference_server, wait_until
-from tests.interop.test_etcdctl import NORMALISERS
 from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2
 

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.backup.case import ranges, utl
 from tests.backup.keys import generate_key
 from tests.interop.backing_up import call, put, served_state, wait_for_log
+from tests.interop.backups.test_snapshot import SNAPSHOT
 from tests.interop.fork_server import ROOT
 from tests.interop.releases import (
     EIGHTH_RELEASE,
@@ -22,10 +23,9 @@ from tests.interop.releases import (
     SIXTH_RELEASE,
     unpack_release,
 )
+from tests.interop.replication.test_auto_operations import AutoCase
 from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX
 from tests.interop.servers import our_server, wait_until
-from tests.interop.test_auto_operations import AutoCase
-from tests.interop.test_snapshot import SNAPSHOT
 from tests.interop.upgrading import UpgradeCase
 from tests.tiers import if_long
 from twistedetcd import sync

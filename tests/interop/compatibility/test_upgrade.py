@@ -1,9 +1,4 @@
-"""
-Rolling upgrades from earlier releases, while clients write.
-
-The releases are taken from the git history.  Each member runs the code that its symlink ``release`` points
-to, like a service whose directory an operator replaces.
-"""
+"""Rolling upgrades from earlier releases, while clients write."""
 
 from __future__ import annotations
 

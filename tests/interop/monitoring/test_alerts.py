@@ -10,8 +10,8 @@ import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.containers import DEPLOY, require
+from tests.interop.deployment.test_chart import MONITORING, render_object
 from tests.interop.servers import free_ports, our_server, run
-from tests.interop.test_chart import MONITORING, render_object
 from tests.server.harness import MemberHarness
 from tests.tiers import if_long
 from twistedetcd.api.metrics import Metrics

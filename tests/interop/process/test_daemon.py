@@ -5,8 +5,8 @@ import os
 import signal
 import socket
 
+from tests.interop.process.test_process import END_SECONDS_MAX, ProcessCase
 from tests.interop.servers import free_ports, script
-from tests.interop.test_process import END_SECONDS_MAX, ProcessCase
 from tests.tiers import if_long
 
 

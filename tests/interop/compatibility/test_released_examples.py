@@ -14,8 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client import test_doc_examples
 from tests.compatibility.surface import RECORDINGS
-from tests.interop import test_auto_cluster, test_examples, test_greeter, test_web_examples
+from tests.interop.manual import test_examples, test_greeter, test_web_examples
 from tests.interop.releases import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack_release
+from tests.interop.replication import test_auto_cluster
 from tests.interop.servers import ENVIRONMENT
 from tests.tiers import if_long
 

@@ -20,7 +20,7 @@ VALUE_BYTES = 64 * 1024
 PUTS_IN_FLIGHT = 8
 CATCH_UP_SECONDS_MAX = 600.0
 TICK_SECONDS = 0.1  # of the default --heartbeat-interval
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 @if_long

@@ -16,9 +16,9 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.fork_server import ROOT
+from tests.interop.monitoring.test_warnings import VALUE, flip_bit
 from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX, eventually
 from tests.interop.servers import ENVIRONMENT, free_ports, wait_until
-from tests.interop.test_warnings import VALUE, flip_bit
 from tests.tiers import if_long
 from twistedetcd import prefix, sync
 from twistedetcd.errors import EtcdError, MemberError, MemberRemovedError

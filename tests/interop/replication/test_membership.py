@@ -10,8 +10,8 @@ import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, QUICK_CHANGES, ClusterCase, Members
+from tests.interop.comparisons.test_etcdctl import NORMALISERS
 from tests.interop.servers import ID, etcdctls, free_ports, reference_etcd, wait_until
-from tests.interop.test_etcdctl import NORMALISERS
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberListRequest, MemberPromoteRequest, PutRequest
 

@@ -31,7 +31,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 WAIT_MS = 30_000
 DESKTOP = {"width": 1200, "height": 750}
 PHONE = {"width": 375, "height": 750}
-PLANNER_CASES = Path(__file__).resolve().parents[1] / "vectors" / "revert_plans.json"
+PLANNER_CASES = Path(__file__).resolve().parents[2] / "vectors" / "revert_plans.json"
 PLAN_IN_BROWSER = """async ({ target, now, leases, deleted_since, undo, options }) => {
   const { makePlan } = await import("./plan.js");
   const records = (state) => new Map(Object.entries(state).map(

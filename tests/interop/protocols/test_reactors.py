@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.servers import ENVIRONMENT
 from tests.tiers import LONG
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 REACTORS = ("epoll", "poll", "select", "asyncio") if LONG else ("select", "asyncio")
 SECONDS_MAX = 60.0
 

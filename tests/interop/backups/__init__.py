@@ -1,0 +1,1 @@
+"""Snapshots, continuous backups and restores."""

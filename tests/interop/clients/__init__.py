@@ -1,0 +1,1 @@
+"""Our clients and other people's, against real members."""

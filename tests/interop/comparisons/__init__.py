@@ -1,0 +1,1 @@
+"""The same requests and commands give the same results as with Go etcd."""

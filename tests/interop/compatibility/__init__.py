@@ -1,0 +1,1 @@
+"""Earlier releases, their data and their programs, and the oldest supported libraries."""

@@ -1,0 +1,1 @@
+"""The image, the chart, service managers and load balancers, without booting any."""

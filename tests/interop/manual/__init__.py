@@ -1,0 +1,1 @@
+"""The commands of the manual, and the examples, work as written."""

@@ -1,0 +1,1 @@
+"""Moving from Go etcd and back, and clusters that have both."""

@@ -1,0 +1,1 @@
+"""Metrics, alerts, traces, warnings and the console."""

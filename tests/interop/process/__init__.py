@@ -1,0 +1,1 @@
+"""A member or a gateway as a process: its start, its signals and its environment."""

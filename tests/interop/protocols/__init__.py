@@ -1,0 +1,1 @@
+"""HTTP/2, WebSockets and TLS on real sockets, also under floods."""

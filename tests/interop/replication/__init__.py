@@ -1,0 +1,1 @@
+"""Clusters of processes that form, change, lose members and catch up."""

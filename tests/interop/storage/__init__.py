@@ -1,0 +1,1 @@
+"""A real member's disk: crashes, damage, the quota and plugins."""
