@@ -1,4 +1,4 @@
-"""The membership changes on their way to raft. `Membership` keeps their callers and deadlines."""
+"""The membership changes on their way to raft. ``Membership`` keeps their callers and deadlines."""
 
 from __future__ import annotations
 
