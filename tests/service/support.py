@@ -133,6 +133,9 @@ class ServiceCase(TestCase):
 
     def assert_nothing_left(self) -> None:
         """Check that no member has left a thread, an open file or a timer."""
+        for thread in threading.enumerate():
+            if thread.name == "twistedetcd detached":
+                thread.join(10)  # It delivers its result just before it ends.
         self.assertEqual([], our_threads())
         self.assertEqual([], open_files(self.directory))
         calls: Sequence[IDelayedCall] = reactor.getDelayedCalls()
