@@ -263,12 +263,14 @@ class FifthReleaseTests(RollbackMixin, UpgradeCase):
     release = FIFTH_RELEASE
 
 
+@if_long
 class SixthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.5.0."""
 
     release = SIXTH_RELEASE
 
 
+@if_long
 class SeventhReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.6.0."""
 
