@@ -55,6 +55,33 @@ class SimulatedTransportTests(PeerTransportKit, SynchronousTestCase):
         self.clocks[member].resume()
 
 
+class RestartTests(SynchronousTestCase):
+    def test_restarted_member_does_not_get_the_answer_to_an_rpc_from_before(self) -> None:
+        """A real answer takes the connection of its request, which ends with the process."""
+        network = SimulatedNetwork(clock := SimulatedClock(), Random(1))
+        answers = network.hold(lambda packet: packet.kind.startswith("answer"))
+
+        def start(member: int, peer: int) -> SimulatedTransport:
+            transport = network.transport(member)
+            transport.add_peer(peer, ("simulated://peer",))
+            transport.start(RecordingReceiver(member, 1))
+            self.addCleanup(transport.stop)
+            return transport
+
+        asking, _ = start(ONE, TWO), start(TWO, ONE)
+        earlier = asking.ask(TWO, "word", b"", 10.0)
+        clock.advance(1.0)
+        asking.stop()
+        self.failureResultOf(earlier)
+        network.hold(lambda packet: packet.kind.startswith("ask"))
+        later = start(ONE, TWO).ask(TWO, "word", b"", 10.0)
+        self.assertEqual(1, len(answers.held))
+        answers.end()
+        clock.advance(1.0)
+        self.assertNoResult(later)
+        later.addErrback(lambda failure: None)  # The clean-up fails it.
+
+
 class FaultTests(SynchronousTestCase):
     """Network fault injection."""
 

@@ -163,6 +163,7 @@ class SimulatedNetwork:
         self.arrived = Counter[str]()
         self.site_by_member: dict[int, str] = {}
         self._random = random
+        self._last_rpc_id = 0
         self._links_by_sites: dict[tuple[str | None, str | None], SiteLink] = {}
         self._link_idle_at: dict[tuple[int, int], float] = {}
         """Time at which each direction has sent the packets of all its lanes."""
@@ -174,6 +175,11 @@ class SimulatedNetwork:
         self._dns_resolved_at: dict[int, float] = {}
         """Time at which each member's name starts to resolve."""
         self._in_flight_by_lane: dict[tuple[int, int, Lane], _LaneInFlightTotals] = {}
+
+    def next_rpc_id(self) -> int:
+        """Return an ID that no process has used, so that a late answer cannot reach a restarted member."""
+        self._last_rpc_id += 1
+        return self._last_rpc_id
 
     def transport(self, member: int, clock: Timers | None = None) -> SimulatedTransport:
         """

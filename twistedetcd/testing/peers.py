@@ -70,7 +70,6 @@ class SimulatedTransport:
         self.on_received: list[Callable[[Message], None]] = []
         self.on_packet_arrived: list[Callable[[Packet], None]] = []
         self._raft_receiver: IRaftReceiver | None = None
-        self._last_rpc_id = 0
         self._pending_rpcs: dict[int, tuple[Deferred[bytes], IDelayedCall]] = {}
         self._non_peer_sender_ids: dict[int, None] = {}
         self._activity_times_by_peer: dict[int, tuple[float, float]] = {}
@@ -148,15 +147,15 @@ class SimulatedTransport:
         """Make a peer RPC and return a Deferred that fires with the response or times out."""
         if self._raft_receiver is None or len(self._pending_rpcs) >= PENDING_RPCS_MAX:
             return fail(TimeoutError())
-        self._last_rpc_id += 1
+        rpc_id = self.network.next_rpc_id()
         response: Deferred[bytes] = Deferred()
         can_send = member in self.peers and member not in self._disconnected_peer_ids
-        self._pending_rpcs[self._last_rpc_id] = (
+        self._pending_rpcs[rpc_id] = (
             response,
-            self.clock.callLater(timeout_seconds if can_send else 0, self._on_rpc_timeout, self._last_rpc_id),
+            self.clock.callLater(timeout_seconds if can_send else 0, self._on_rpc_timeout, rpc_id),
         )
         if can_send:
-            self.send_packet(member, Lane.URGENT, f"ask {kind}", body, self._last_rpc_id)
+            self.send_packet(member, Lane.URGENT, f"ask {kind}", body, rpc_id)
         return response
 
     def active_since(self, member: int) -> float | None:
