@@ -94,7 +94,9 @@ class PeerPortProtocol(TwistedProtocol):
             return
         elif data[0] != _TLS_HANDSHAKE_BYTE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
-            report_to_port(inner, factory.idle_connections)
+            # This port's limit exceeds the file descriptors that a full client port leaves, so eviction alone
+            # would let idle connections keep the last ones forever.  etcd's peer port closes them too.
+            report_to_port(inner, factory.idle_connections, closes_when_idle=True)
             enable_tcp_keepalive(self.transport)  # the peer protocols have timeouts of their own
         else:
             self.log_rejection(

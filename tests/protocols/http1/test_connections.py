@@ -230,13 +230,6 @@ class PortCase(TLSCase):
 
 
 class TimeoutTests(PortCase):
-    def test_idle_connection_stays_open_for_an_hour(self) -> None:
-        client = self.connect()
-        for extra in (b"", b"", b"\r\n", b""):  # The second call takes the fast path.
-            self.send(self.call(client), extra)
-            self.wait(HOUR_SECONDS, 10)
-            self.assertTrue(client.is_open)
-
     def test_call_may_take_an_hour(self) -> None:
         client = self.connect()
         for _ in ("general path", "fast path"):
@@ -314,6 +307,13 @@ class EvictionTests(PortCase):
 class ClientPortTests(PortCase):
     def assert_refuses_connections(self) -> None:
         self.assertIsNone(self.factory.buildProtocol(None))
+
+    def test_idle_connection_stays_open_for_an_hour(self) -> None:
+        client = self.connect()
+        for extra in (b"", b"", b"\r\n", b""):  # The second call takes the fast path.
+            self.send(self.call(client), extra)
+            self.wait(HOUR_SECONDS, 10)
+            self.assertTrue(client.is_open)
 
     def test_silent_connection_stays_open_for_an_hour_but_may_be_evicted(self) -> None:
         """Pools and proxies connect long before their first request."""
@@ -486,7 +486,16 @@ class PeerPort(PortCase):
 
 
 class PeerTimeoutTests(PeerPort, TimeoutTests):
-    """The same rules on the peer port."""
+    """The same rules on the peer port, whose idle connections must not keep the reserved file descriptors."""
+
+    def test_connection_is_closed_once_it_has_been_idle_for_a_minute(self) -> None:
+        client = self.connect()
+        for _ in ("general path", "fast path", "again"):
+            self.call(client)
+            self.wait(REQUEST_STALL_SECONDS - 1, 1)
+            self.assertTrue(client.is_open)
+        self.wait(1, 1)
+        self.assertFalse(client.is_open)
 
 
 class PeerEvictionTests(PeerPort, EvictionTests):

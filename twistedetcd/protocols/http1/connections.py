@@ -1,9 +1,9 @@
 """
 The HTTP/1.1 connections that a port may close at its limits: idle ones, and those with unread responses.
 
-No timer closes either kind.  HTTP/1.1 cannot announce that a connection is about to close, so a request that
-is on its way at that moment fails, and its client cannot tell that it was not applied.  With a timer, that
-happens regularly to a client that calls at the timer's interval.
+On a client port, no timer closes either kind.  HTTP/1.1 cannot announce that a connection is about to close,
+so a request that is on its way at that moment fails, and its client cannot tell that it was not applied.
+With a timer, that happens regularly to a client that calls at the timer's interval.
 """
 
 from __future__ import annotations

@@ -308,12 +308,13 @@ class Channel(HTTPChannel):
     Pipelined requests wait in a bounded backlog.  One is started per reactor turn, and none while the
     transport's send buffer is full, so a client that does not read costs one response.
 
-    The only timeout is for a client that stalls within a request.  The port closes other connections when it
-    needs their slot or their memory; see `twistedetcd.protocols.http1.connections`.
+    By default, the only timeout is for a client that stalls within a request.  The port closes other
+    connections when it needs their slot or their memory; see `twistedetcd.protocols.http1.connections`.
 
     Attributes:
         idle_connections: The port's idle connections, if it evicts them.
         blocked_connections: The port's connections with unread responses, if it limits their memory.
+        closes_when_idle: Whether that timeout also applies between requests.
     """
 
     MAX_LENGTH = totalHeadersSize = HEADER_BYTES_MAX
@@ -321,6 +322,7 @@ class Channel(HTTPChannel):
 
     idle_connections: IdleConnections | None = None
     blocked_connections: BlockedConnections | None = None
+    closes_when_idle = False
     transport: Any
     site: Any
     _is_websocket = False
@@ -371,9 +373,15 @@ class Channel(HTTPChannel):
         elif not self._has_request_begun:
             if self.idle_connections is not None:
                 self.idle_connections.add(self)
+            if self.closes_when_idle:
+                self._start_stall_timer()
         elif self._has_request_in_flight() or (self.requests and self.requests[0].is_streaming):
             self._request_stall_timer.stop()
-        elif not self._request_stall_timer.is_pending:
+        else:
+            self._start_stall_timer()
+
+    def _start_stall_timer(self) -> None:
+        if not self._request_stall_timer.is_pending:
             self._request_stall_timer.start(REQUEST_STALL_SECONDS, self.loseConnection)
 
     def _is_closing(self) -> bool:
@@ -613,13 +621,17 @@ class Channel(HTTPChannel):
 
 
 def report_to_port(
-    protocol: IProtocol | None, idle: IdleConnections, blocked: BlockedConnections | None = None
+    protocol: IProtocol | None,
+    idle: IdleConnections,
+    blocked: BlockedConnections | None = None,
+    closes_when_idle: bool = False,
 ) -> None:
     """Make a new `Channel`, which may be wrapped, report to its port.  Other protocols are ignored."""
     while isinstance(protocol, ProtocolWrapper):
         protocol = protocol.wrappedProtocol
     if isinstance(protocol, Channel):
         protocol.idle_connections, protocol.blocked_connections = idle, blocked
+        protocol.closes_when_idle = closes_when_idle
 
 
 class BodyLimitingSite(Site):
