@@ -63,7 +63,7 @@ help:
 	@echo "  make test-extended                  run the tests that need other programs, earlier releases or many seeds"
 	@echo "  make test-all                       run both"
 	@echo "  make test-long                      run both with more rounds, and the long tests"
-	@echo "  make test-deploy                    test the unit under systemd and the chart under a kubelet; needs root"
+	@echo "  make test-deploy                    test the manual under systemd, Docker and a kubelet; needs root"
 	@echo "  make test-reactors                  run the protocol tests on each supported reactor"
 	@echo "  make check-console                  lint the console's JavaScript"
 	@echo "  make coverage [T=tests.raft]        run the tests and report branch coverage, also in build/coverage"

@@ -34,7 +34,7 @@ extended = Tier("extended", "make test-extended")
 long = Tier("long", "make test-long")
 """Does not fit into the time of ``.ci/run``.  Mark these with `if_long`, so that every runner omits them."""
 deploy = Tier("deploy", "make test-deploy")
-"""Boots systemd or a kubelet."""
+"""Starts systemd, Docker or a kubelet."""
 
 
 def if_long(test):

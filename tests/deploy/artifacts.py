@@ -11,6 +11,7 @@ import hashlib
 import os
 import re
 import shutil
+import sys
 import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -28,6 +29,7 @@ CACHE = ROOT / "build" / "deploy"
 DEBIAN_PACKAGES = (
     *("mmdebstrap", "buildah", "golang-github-containers-common", "systemd-container", "iproute2"),
     *("containerd", "runc", "containernetworking-plugins", "iptables", "conntrack"),
+    *("docker.io", "tini", "dpkg-dev"),
 )
 KUBERNETES_PACKAGES = (
     *(f"kubernetes-{part}=1.34" for part in ("node", "server", "client")),
@@ -81,22 +83,27 @@ def digest(files: list[Path]) -> str:
     return hashlib.sha256(repr([(path, (ROOT / path).read_bytes()) for path in files]).encode()).hexdigest()
 
 
+def download_debian_packages(apt: Path, *arguments: str) -> list[Path]:
+    """Download what ``apt-get install`` would install into a new directory, and return the packages."""
+    for name in ("lists/partial", "archives/partial"):
+        (apt / name).mkdir(parents=True)
+    options = (f"Dir::State::Lists={apt}/lists", f"Dir::Cache={apt}", "Debug::NoLocking=1")
+    apt_get = ("apt-get", "-qq", "-oAPT::Sandbox::User=root", *(f"-o{option}" for option in options))
+    run(*apt_get, "update")
+    run(*apt_get, "install", "--download-only", "--no-install-recommends", *arguments)
+    return list(apt.glob("archives/*.deb"))
+
+
 def tools() -> Path:
     """Return the unpacked Debian packages, which the scripts lay over /usr."""
 
     def build(directory: Path) -> None:
-        apt = directory / "apt"
-        for name in ("apt/lists/partial", "apt/archives/partial", "usr/bin", "usr/sbin", "usr/lib"):
-            (directory / name).mkdir(parents=True)
         for name in ("bin", "sbin", "lib"):
+            (directory / "usr" / name).mkdir(parents=True)
             (directory / name).symlink_to(f"usr/{name}")
-        options = (f"Dir::State::Lists={apt}/lists", f"Dir::Cache={apt}", "Debug::NoLocking=1")
-        apt_get = ("apt-get", "-qq", "-oAPT::Sandbox::User=root", *(f"-o{option}" for option in options))
-        run(*apt_get, "update")
-        flags = ("--download-only", "--no-install-recommends", "--reinstall")
-        run(*apt_get, "install", *flags, *DEBIAN_PACKAGES)
+        apt = directory / "apt"
         unpack = 'dpkg-deb --fsys-tarfile "$1" | tar --extract --keep-directory-symlink --directory="$2"'
-        for package in apt.glob("archives/*.deb"):
+        for package in download_debian_packages(apt, "--reinstall", *DEBIAN_PACKAGES):
             run("bash", "-o", "pipefail", "-c", unpack, "-", str(package), str(directory))
         for name in ("iptables", "ip6tables"):  # the package's installation would link these
             for suffix in ("", "-save", "-restore"):
@@ -124,6 +131,11 @@ def kubernetes() -> Path:
 
 def minio() -> Path:
     return conda_programs("minio", "minio-server")
+
+
+def compose() -> Path:
+    """Return Docker's Compose plugin.  Debian 12 has only the earlier program, ``docker-compose``."""
+    return next(conda_programs("compose", "docker-compose=2").parent.rglob("docker-compose"))
 
 
 def with_tools() -> tuple[str, ...]:
@@ -192,6 +204,30 @@ def release(commit: str) -> Path:
         export_image(source, f"{RELEASED_REPOSITORY}:{version}", directory)
 
     return cached(f"release-{commit}", commit, build)
+
+
+def package_mirror() -> Path:
+    """Return a directory with what the Dockerfile installs, so that it builds without a route out."""
+    dockerfile = (ROOT / "deploy/Dockerfile").read_text().replace("\\\n", "")
+    packages = " ".join(re.findall(r"--no-install-recommends ([^&\n]+)", dockerfile)).split()
+    [extras] = re.findall(r"ARG EXTRAS=(.+)", dockerfile)
+
+    def build(directory: Path) -> None:
+        apt, debs, status = directory / "apt", directory / "debian", directory / "status"
+        debs.mkdir()
+        # Dependencies are resolved against what the base image has, and not what this machine has.
+        status.write_text(
+            run("tar", "--extract", "--to-stdout", f"--file={debian()}", "./var/lib/dpkg/status")
+        )
+        for package in download_debian_packages(apt, f"-oDir::State::status={status}", *packages):
+            package.rename(debs / package.name.replace("%", "_"))  # a web server would decode it
+        (debs / "Packages").write_text(run(*with_tools(), "env", f"--chdir={debs}", "dpkg-scanpackages", "."))
+        shutil.rmtree(apt)
+
+        download = (sys.executable, "-m", "pip", "download", f"--dest={directory / 'python'}")
+        run(*download, f"--constraint={ROOT / 'constraints.txt'}", f"{ROOT}[{extras}]", "setuptools")
+
+    return cached("mirror", (packages, extras, digest([Path("constraints.txt"), Path("setup.cfg")])), build)
 
 
 # Hosts.

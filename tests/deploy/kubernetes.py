@@ -1,18 +1,15 @@
-"""A test case that installs the chart on a Kubernetes node, and a client that writes meanwhile."""
+"""A test case that installs the chart on a Kubernetes node."""
 
 from __future__ import annotations
 
 import json
 import shlex
-import subprocess
-import sys
 from pathlib import Path
-from threading import Thread
 from typing import Any
-from uuid import uuid4
 
 from tests.certificates import Authority
 from tests.deploy import artifacts
+from tests.deploy.load import Load
 from tests.deploy.sandbox import Sandbox, SandboxCase, eventually
 from tests.interop.containers import DEPLOY
 from tests.interop.procedures import OMITTED, steps_of
@@ -41,39 +38,6 @@ kind: PersistentVolumeClaim
 metadata: {name: backups}
 spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
 """
-
-
-class Load:
-    """A client that keeps putting new keys through the service of a cluster with the `SECURE` values."""
-
-    def __init__(self, sandbox: Sandbox) -> None:
-        self.acknowledged: list[str] = []
-        arguments = (f"https://{SERVICE}:2379", sandbox.home / "client", PASSWORD, f"load/{uuid4()}/")
-        writer = (sys.executable, artifacts.SCRIPTS / "writer.py", *arguments)
-        self._process = sandbox.start(*writer, stderr=subprocess.STDOUT)
-        self._errors: list[str] = []
-        self._reader = Thread(target=self._read)
-        self._reader.start()
-
-    def _read(self) -> None:
-        with self._process.stdout as lines:
-            for line in lines:
-                (self.acknowledged if line.startswith("load/") else self._errors).append(line.strip())
-
-    def wait_for_more(self) -> None:
-        """Wait for more puts than can be in flight now."""
-        goal = len(self.acknowledged) + 5
-
-        def has_written() -> bool:
-            assert self._process.poll() is None, self._errors
-            return len(self.acknowledged) >= goal
-
-        eventually(has_written, "a quorum")
-
-    def stop(self) -> None:
-        self._process.stdin.close()
-        self._reader.join()
-        assert self._process.wait() == 0, self._errors
 
 
 class KubernetesCase(SandboxCase):
@@ -183,7 +147,8 @@ class KubernetesCase(SandboxCase):
         return {member["name"]: member["ID"] for member in members if not member.get("isLearner")}
 
     def start_load(self) -> Load:
-        load = Load(self.sandbox)
+        """Start writing through the service of a cluster with the `SECURE` values."""
+        load = Load(self.sandbox, f"https://{SERVICE}:2379", self.sandbox.home / "client", PASSWORD)
         self.addCleanup(load.stop)
         load.wait_for_more()
         return load

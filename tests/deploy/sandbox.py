@@ -49,7 +49,7 @@ def missing_requirement() -> str | None:
 def require_sandbox() -> None:
     """Skip the test unless `make test-deploy` runs it on a suitable machine."""
     if not os.environ.get("DEPLOY_TESTS"):
-        raise SkipTest("needs systemd or a kubelet: run `make test-deploy`")
+        raise SkipTest("needs systemd, Docker or a kubelet: run `make test-deploy`")
     if missing := missing_requirement():
         raise SkipTest(f"this machine cannot run the deployment tests, which need {missing}")
 

@@ -1,7 +1,8 @@
 """
 Put new keys until standard input closes, and print each one that is acknowledged.
 
-The arguments are the endpoint, the directory of the TLS files, root's password, and the keys' prefix.
+The arguments are the keys' prefix, the endpoints and, for a secure cluster, the directory of the TLS files
+and root's password.
 """
 
 import select
@@ -12,15 +13,22 @@ from twistedetcd import TLSOptions, sync
 from twistedetcd.errors import EtcdError
 
 PAUSE_SECONDS = 0.1
+CALL_SECONDS = 8
 
 
-def main(endpoint: str, directory: str, password: str, prefix: str) -> None:
+def connect(endpoints: str, directory: str = "", password: str = "") -> sync.Client:
+    if not directory:
+        return sync.connect(endpoints, call_seconds=CALL_SECONDS)
     tls = TLSOptions(
         cert_file=f"{directory}/client.crt",
         key_file=f"{directory}/client.key",
         trusted_ca_file=f"{directory}/ca.pem",
     )
-    with sync.connect(endpoint, tls=tls, user="root", password=password, call_seconds=8) as client:
+    return sync.connect(endpoints, tls=tls, user="root", password=password, call_seconds=CALL_SECONDS)
+
+
+def main(prefix: str, *connection: str) -> None:
+    with connect(*connection) as client:
         for number in count():
             if select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
                 return

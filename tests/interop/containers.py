@@ -33,6 +33,14 @@ CACHE = Path(sys.prefix) / "containers"
 BUILDAH = ("buildah", f"--root={CACHE / 'storage'}", f"--runroot={CACHE / 'run'}")
 BASE, IMAGE = "localhost/base", "localhost/twistedetcd"
 READY_SECONDS_MAX = 180.0
+BITNAMI, BITNAMI_USER = "/bitnami/etcd", (1001, 0)
+APISIX_VARIABLES = {
+    "ETCD_ENABLE_V2": "true",
+    "ALLOW_NONE_AUTHENTICATION": "yes",
+    "ETCD_ADVERTISE_CLIENT_URLS": "http://etcd:2379",
+    "ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379",
+}
+"""What Compose files for Apache APISIX give Bitnami's image."""
 
 
 def require(*programs: str) -> None:

@@ -13,7 +13,15 @@ from pathlib import Path
 import yaml
 from twisted.trial.unittest import SkipTest
 
-from tests.interop.containers import DEPLOY, ContainerCase, Sandbox, require
+from tests.interop.containers import (
+    APISIX_VARIABLES,
+    BITNAMI,
+    BITNAMI_USER,
+    DEPLOY,
+    ContainerCase,
+    Sandbox,
+    require,
+)
 from tests.interop.procedures import steps_of
 from tests.interop.servers import reference_etcd, reference_series, run, wait_until
 from tests.manual import manifests
@@ -23,14 +31,6 @@ DATA = "/var/lib/etcd"
 PKI = "/etc/kubernetes/pki/etcd"
 EXAMPLE_USER = (999, 999)
 """The user that docs/examples/Dockerfile creates."""
-BITNAMI, BITNAMI_USER = "/bitnami/etcd", (1001, 0)
-APISIX_VARIABLES = {
-    "ETCD_ENABLE_V2": "true",
-    "ALLOW_NONE_AUTHENTICATION": "yes",
-    "ETCD_ADVERTISE_CLIENT_URLS": "http://etcd:2379",
-    "ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379",
-}
-"""What Compose files for Apache APISIX give Bitnami's image."""
 
 
 @if_long

@@ -1,0 +1,27 @@
+# Start Docker's engine in sandbox.sh, with a base image whose apt and pip use a package mirror in the sandbox.
+# The arguments are the Compose plugin, the archive of a Debian root file system, and the mirror's directory.
+gateway=172.17.0.1
+
+mount --make-rshared /
+# The engine writes to /opt. The checkout may be there, so it is overlaid instead of hidden.
+mkdir opt opt-work
+mount -t overlay opt -o "lowerdir=/opt,upperdir=$PWD/opt,workdir=$PWD/opt-work" /opt
+# Without a name server, the engine would give its containers a public one. This one refuses all queries.
+echo "nameserver $gateway" > /etc/resolv.conf
+mkdir -p .docker/cli-plugins
+ln -s "$1" .docker/cli-plugins/
+
+start dockerd --bip=$gateway/16
+wait_for docker info
+start python3 -m http.server --bind=$gateway --directory="$3" 8000
+
+mkdir base
+tar --extract --file="$2" --directory=base
+echo "deb [trusted=yes] http://$gateway:8000/debian ./" > base/etc/apt/sources.list
+cat > base/etc/pip.conf << END
+[global]
+no-index = true
+find-links = http://$gateway:8000/python/
+trusted-host = $gateway
+END
+tar --create --directory=base . | docker import - debian:bookworm-slim

@@ -1,0 +1,186 @@
+"""Under Docker's engine, the image and the Compose file work as deployment.md says."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import signal
+
+import yaml
+
+from tests.deploy import artifacts
+from tests.deploy.docker import ENDPOINTS, DockerCase
+from tests.deploy.load import Load
+from tests.deploy.sandbox import CommandError, eventually
+from tests.interop.containers import APISIX_VARIABLES, BITNAMI, BITNAMI_USER, DEPLOY
+from tests.interop.procedures import DOCS, section, steps_of
+from tests.interop.releases import RELEASES
+from tests.interop.servers import reference_etcd, reference_series
+
+PAGE = "deployment.md"
+COMPOSE_FILE = (DEPLOY / "compose.yaml").read_text()
+BITNAMI_DOCKERFILE = f"""
+FROM debian:bookworm-slim
+COPY etcd /usr/local/bin/
+RUN install --directory --mode=775 {BITNAMI}/data
+USER {BITNAMI_USER[0]}
+CMD ["etcd", "--data-dir={BITNAMI}/data"]
+"""
+"""Stands in for Bitnami's image, which would need a registry: Go etcd, with that user and directory."""
+
+
+def compose_procedure(introduction: str) -> tuple[str, str]:
+    """Return the commands that follow some words under "Compose", with the change to their directory."""
+    text = section(DOCS / PAGE, "Compose").partition(introduction)[2]
+    return "cd deploy", re.findall(r"```sh\n(.*?)```", text, re.DOTALL)[0]
+
+
+class DockerTests(DockerCase):
+    """The tests are in one class, because each class would build the image again."""
+
+    def run_container(self, options: str = "") -> str:
+        """Run the manual's container in the background, and return its ID once it serves."""
+        [_, (command, _)] = steps_of(PAGE, "Docker")
+        container = self.shell(command.replace("docker run", f"docker run --detach {options}")).strip()
+        self.wait_for_member()
+        return container
+
+    def start_cluster(self, compose_file: str = COMPOSE_FILE) -> None:
+        """Start the manual's cluster, which then has the key ``greeting``."""
+        self.write_compose_file(compose_file)
+        self.follow(*steps_of(PAGE, "Compose"))
+
+    def assert_login_is_required(self, endpoint: str) -> None:
+        error = self.assertRaises(CommandError, self.etcdctl, "put key value", endpoint)
+        self.assertIn("user name is empty", str(error))
+
+    def test_volume_keeps_the_writes_through_stop_kill_restart_and_removal(self) -> None:
+        container = self.run_container()
+        # A member that missed the ten seconds of `docker stop` would be killed too.
+        for action, status in (("stop", 0), ("kill", 128 + signal.SIGKILL)):
+            self.etcdctl(f"put before-{action} value")
+            self.shell(f"docker {action} {container}")
+            self.assertEqual(f"{status}\n", self.shell(f"docker wait {container}"))
+            self.shell(f"docker start {container}")
+            self.wait_for_member()
+        self.etcdctl("put before-restart value")
+        self.shell(f"docker restart {container}")
+        self.wait_for_member()
+        self.shell(f"docker rm --force {container}")
+        self.run_container()
+        keys = self.etcdctl("get before- --prefix --keys-only").split()
+        self.assertEqual(["before-kill", "before-restart", "before-stop"], keys)
+
+    def test_member_runs_as_an_ordinary_user_on_a_read_only_root(self) -> None:
+        [options] = re.findall(r"add `(--user=\S+ --read-only)`", section(DOCS / PAGE, "Docker"))
+        container = self.run_container(options)
+        self.etcdctl("put key value")
+        self.etcdctl("defrag")  # creates files
+        self.shell(f"docker restart {container}")
+        self.wait_for_member()
+        self.assertEqual("key\nvalue\n", self.shell(f"docker exec {container} etcdctl get key"))
+        owners = self.shell(f"docker exec {container} find /var/lib/etcd/data -printf '%U:%G\\n'")
+        self.assertEqual({"1000:1000"}, set(owners.split()))
+        self.assertNotIn('"level":"error"', self.shell(f"docker logs {container} 2>&1"))
+
+    def test_cluster_keeps_its_members_and_data_when_its_containers_are_replaced(self) -> None:
+        self.start_cluster()
+        before = self.voters()
+        self.compose("down")
+        self.compose("up --wait")
+        self.assert_cluster_has("greeting")
+        self.assertEqual(before, self.voters())
+
+    def test_uncommented_root_password_is_required_on_every_member(self) -> None:
+        text, count = re.subn(r"# (?=secrets:|ETCD_ROOT_PASSWORD_FILE:)", "", COMPOSE_FILE)
+        self.assertEqual(3, count)
+        self.write_compose_file(text)
+        self.shell("echo hunter2 > deploy/root-password", "chmod 644 deploy/root-password")
+        self.compose("up --wait")
+        for endpoint in ENDPOINTS.values():
+            self.assert_login_is_required(endpoint)
+        self.login = ("--user=root:hunter2",)
+        self.assert_cluster_has()
+
+    def test_added_flag_keeps_the_published_ports_and_the_data(self) -> None:
+        self.start_cluster()
+        before = self.voters()
+        self.write_compose_file(COMPOSE_FILE.replace("&member\n", "&member\n  command: [--log-level=warn]\n"))
+        self.compose("up --wait")
+        self.assertEqual(["--log-level=warn"], self.inspect("twistedetcd-etcd1-1")["Args"])
+        self.assert_cluster_has("greeting")
+        self.assertEqual(before, self.voters())
+
+    def test_member_whose_volume_was_removed_replaces_itself(self) -> None:
+        self.start_cluster()
+        before = self.voters()
+        self.lose_volumes("etcd2")
+        self.compose("up --wait")
+        self.assert_cluster_has("greeting")
+        after = self.voters()
+        self.assertEqual(["etcd2"], [name for name in ENDPOINTS if before[name] != after[name]])
+
+    def test_survivor_is_recovered_while_two_members_wait_with_empty_volumes(self) -> None:
+        self.start_cluster()
+        self.lose_volumes("etcd2", "etcd3")
+        self.compose("up --detach")
+        for service in ("etcd2", "etcd3"):
+            eventually(lambda service=service: "waiting" in self.compose(f"logs {service}"), service)
+        self.shell(*compose_procedure("lost quorum"))
+        self.assert_cluster_has("greeting")
+
+    def test_upgrade_from_the_last_release_under_load_keeps_the_members_and_all_writes(self) -> None:
+        release = artifacts.release(RELEASES[-1])
+        old_image = self.shell(f"docker load --quiet < {release / 'image.tar'}").split()[-1]
+        self.shell(f"docker tag {old_image} twistedetcd")
+        self.start_cluster((release / "source/deploy/compose.yaml").read_text())
+        before, load = self.voters(), Load(self.sandbox, ",".join(ENDPOINTS.values()))
+        self.addCleanup(load.stop)
+        load.wait_for_more()
+
+        self.build_image()
+        self.write_compose_file(COMPOSE_FILE)
+        self.shell(*compose_procedure("To upgrade"))
+        load.wait_for_more()
+        load.stop()
+
+        new_image = self.inspect("twistedetcd")["Id"]
+        self.assertNotEqual(self.inspect(old_image)["Id"], new_image)
+        for service in ENDPOINTS:
+            container = self.inspect(f"twistedetcd-{service}-1")
+            self.assertEqual((new_image, 0), (container["Image"], container["RestartCount"]))
+        self.assertEqual(before, self.voters())
+        self.assert_cluster_has("greeting", *load.acknowledged)
+
+    def use_bitnami_service(self, image: str) -> None:
+        service = {"image": image, "environment": APISIX_VARIABLES}
+        service |= {"ports": ["127.0.0.1:2379:2379"], "volumes": [f"data:{BITNAMI}"]}
+        document = {"name": "application", "services": {"etcd": service}, "volumes": {"data": None}}
+        (self.sandbox.home / "compose.yaml").write_text(yaml.safe_dump(document))
+
+    def test_volume_of_bitnamis_layout_is_taken_over_and_given_back(self) -> None:
+        context = self.sandbox.home / "bitnami"
+        context.mkdir()
+        shutil.copy(reference_etcd(), context / "etcd")
+        (context / "Dockerfile").write_text(BITNAMI_DOCKERFILE)
+        self.use_bitnami_service("bitnami-layout")
+        self.shell("docker build --tag=bitnami-layout bitnami", "docker compose up --detach")
+        self.wait_for_member()
+        self.etcdctl("put first etcd")
+
+        self.use_bitnami_service("twistedetcd")
+        [(replace, _), (list_keys, _)] = steps_of(PAGE, "Replacing Bitnami's image")
+        self.shell(replace)
+        self.wait_for_member()
+        self.assertEqual(["first"], self.shell(list_keys).split())
+        self.etcdctl("put second twistedetcd")
+
+        if reference_series() == "3.5":
+            tool = "docker compose exec etcd etcdctl"
+            self.shell(f"{tool} downgrade enable 3.5")
+            eventually(lambda: self.shell(f"{tool} check migration --to=3.5"), "the downgrade")
+        self.follow(*steps_of(PAGE, "Going back to Bitnami's image"))
+        self.use_bitnami_service("bitnami-layout")
+        self.shell("docker compose up --detach")
+        self.wait_for_member()
+        self.assertEqual("first\netcd\nsecond\ntwistedetcd\n", self.etcdctl("get a z"))
