@@ -41,11 +41,13 @@ class Browser:
         [port] = free_ports(1)
         # Chromium leaves its profile and a socket behind, and the paths of mktemp are too long for a socket.
         environment = {**os.environ, "TMPDIR": test.enterContext(TemporaryDirectory())}
+        command = ["chromedriver", f"--port={port}"]
         driver = subprocess.Popen(
-            ["chromedriver", f"--port={port}"], stdout=subprocess.PIPE, text=True, env=environment
+            command, stdout=subprocess.PIPE, text=True, env=environment, process_group=0
         )
         test.addCleanup(driver.wait, STOP_SECONDS_MAX)
-        test.addCleanup(driver.terminate)
+        # Chromium's processes can outlive the session, and write to the profile while it is being removed.
+        test.addCleanup(os.killpg, driver.pid, signal.SIGKILL)
         assert driver.stdout is not None
         test.addCleanup(driver.stdout.close)
         while "started successfully" not in (line := driver.stdout.readline()):

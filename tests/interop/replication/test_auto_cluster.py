@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -219,8 +220,9 @@ class ExampleTests(ClusterCase):
 
     def connect(self, address):
         output = self.directory / f"{address}.out"
-        eventually(lambda: "ready at" in output.read_text(), f"{address} to be ready")
-        client = sync.connect(output.read_text().partition("ready at")[2].split()[0])
+        ready = re.compile(r"ready at (\S+)\n")  # with PYTHONUNBUFFERED, the line is written in parts
+        eventually(lambda: ready.search(output.read_text()), f"{address} to be ready")
+        client = sync.connect(ready.search(output.read_text())[1])
         self.addCleanup(client.close)
         return client
 
