@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.testing.checks.mutations import Case, MutationCase, at_revision, first, replace_record
 from tests.testing.checks.world import GRACE, TTL
-from twistedetcd.errors import LeaseNotFoundError
+from twistedetcd.errors import Code, LeaseNotFoundError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
@@ -29,6 +29,7 @@ from twistedetcd.testing.checks import (
     Change,
     History,
     Operation,
+    Refused,
     Rule,
     Unknown,
     Violation,
@@ -304,3 +305,26 @@ class AbandonedLockTests(SynchronousTestCase):
         rival = Operation("r", 0, None, LockRequest(name=b"l", lease=8), Unknown("timed out"))
         changes = (Event.PUT, 8), (Event.PUT, 7), (Event.DELETE, 8), (Event.DELETE, 7)
         self.assertEqual([], self.violated_rules(*changes, operations=[rival]))
+
+
+class RefusedLockTests(SynchronousTestCase):
+    """A Lock call is refused, but its key appears."""
+
+    def violated_rules(self, *queued_leases):
+        changes = []
+        for revision, lease in enumerate(queued_leases, 2):
+            revisions = {"create_revision": revision, "mod_revision": revision}
+            record = {"key": b"l/%x" % lease, "lease": lease, "version": 1, **revisions}
+            changes.append(Change(revision, [Event(kv=record)]))
+        expired_token = Refused(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+        history = [
+            Operation("r", 0, None, LockRequest(name=b"l", lease=8), Unknown("timed out")),
+            Operation("c", 1, 2, LockRequest(name=b"l", lease=7), expired_token),
+        ]
+        return [violation.rule for violation in check(History(history), Witness(changes))]
+
+    def test_call_that_had_to_wait_may_have_been_refused_after_it_joined(self):
+        self.assertEqual([], self.violated_rules(8, 7))
+
+    def test_call_that_was_first_cannot_have_joined(self):
+        self.assertEqual([Rule.EXPLAINED], self.violated_rules(7, 8))

@@ -13,7 +13,7 @@ from twistedetcd.pb.queues import candidate_key_range
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, LeaseRevokeRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 from twistedetcd.testing.checks.effects import WriteRange, possibly_written_ranges, writes_of_unknown_revision
-from twistedetcd.testing.checks.history import Change, Operation
+from twistedetcd.testing.checks.history import Change, Operation, Refused
 from twistedetcd.testing.checks.model import ReferenceModel
 from twistedetcd.testing.checks.ranges import is_in_range
 
@@ -86,10 +86,19 @@ class UnknownRevisionWriteIndex:
                 possible
                 and id(candidate) not in found
                 and _request_produces_change(model, candidate.request, change)
+                and not _is_forbidden_lock_join(model, candidate)
                 and not _is_forbidden_lock_cleanup(model, candidate)
             ):
                 found[id(candidate)] = candidate
         return list(found.values())
+
+
+def _is_forbidden_lock_join(model: ReferenceModel, candidate: CandidateWrite) -> bool:
+    """Return whether a refused Lock call would join an empty queue, in which case it would have succeeded."""
+    lock, outcome = candidate.operation.request, candidate.operation.outcome
+    if not (isinstance(lock, LockRequest) and isinstance(outcome, Refused)):
+        return False
+    return not model.scan(*candidate_key_range(lock.name), model.revision)
 
 
 def _is_forbidden_lock_cleanup(model: ReferenceModel, candidate: CandidateWrite) -> bool:

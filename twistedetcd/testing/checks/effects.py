@@ -111,9 +111,10 @@ def writes_of_unknown_revision(operation: Operation) -> list[Message]:
     """
     Return the writes that an operation may have made without its response reporting their revision.
 
-    This covers writes of unknown outcome, and Lock, Unlock and LeaseRevoke requests.
+    This covers writes of unknown outcome, and Lock, Unlock and LeaseRevoke requests.  A Lock call is several
+    requests, so it can be refused after it has joined the queue, as when its token expires while it waits.
     """
-    if isinstance(operation.outcome, Refused):
+    if isinstance(operation.outcome, Refused) and not isinstance(operation.request, LockRequest):
         return []
     response = operation.outcome
     match operation.request:

@@ -17,7 +17,7 @@ MESSAGE_TEXT_LENGTH_MAX = 200
 
 
 class Refused(NamedTuple):
-    """The outcome of a request that failed and definitely had no effect."""
+    """The outcome of a request that failed and definitely had no effect, unless it waited for a lock."""
 
     code: Code
     text: str
