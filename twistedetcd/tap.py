@@ -263,6 +263,7 @@ class StandaloneProcess(MultiService):
         if os.getpid() != 1:  # PID 1 would never receive the signal; it keeps the handler from `launcher`
             signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
         try:
+            self._prepare_start()
             super().startService()
         except BaseException:
             self._systemd_notifier.stop_extending_timeout()
@@ -273,6 +274,9 @@ class StandaloneProcess(MultiService):
             signal.signal(signal.SIGINT, signal.default_int_handler)
         if not self._is_ready:
             self._twistd_startup_status.take_over_status_pipe()
+
+    def _prepare_start(self) -> None:
+        """Run before the child services start, but after the logs are buffered, so that they cannot block."""
 
     def stopService(self) -> Deferred[Any]:
         self._systemd_notifier.stop_extending_timeout()
@@ -383,21 +387,23 @@ class MemberProcess(StandaloneProcess):
             self._systemd_notifier.exempt_from_watchdog()
             self._twistd_startup_status.succeed()
 
+    def _prepare_start(self) -> None:
+        from twistedetcd.startup import port_checks
+
+        config = self._config
+        if config.config_file:
+            log_event(_log.info, _CONFIG_FILE_LOADED_MESSAGE, path=config.config_file)
+        for warning in config.warnings:
+            _log.warn("{reason}", reason=warning)  # "warning" means something else to Twisted
+        groups = port_checks.client_address_groups(config) + port_checks.peer_address_groups(config)
+        port_checks.check_ports_before_bootstrap(config, groups)
+
     def startService(self) -> None:
         from twisted.internet import reactor
 
         from twistedetcd.server.coordination.reports import stall_threshold_seconds
-        from twistedetcd.startup import port_checks
 
-        if self._config.config_file:
-            log_event(_log.info, _CONFIG_FILE_LOADED_MESSAGE, path=self._config.config_file)
-        for warning in self._config.warnings:
-            _log.warn("{reason}", reason=warning)  # "warning" means something else to Twisted
-        groups = port_checks.client_address_groups(self._config) + port_checks.peer_address_groups(
-            self._config
-        )
         try:
-            port_checks.check_ports_before_bootstrap(self._config, groups)
             super().startService()
         except (MemberError, MemberRemovedError) as error:
             _log.critical("The member cannot start: {reason}", reason=str(error))

@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, free_ports, script
+from tests.interop.servers import ENVIRONMENT, free_ports, script, wait_until
 from tests.tiers import if_long
 
 END_SECONDS_MAX = 30.0
@@ -68,6 +68,16 @@ class BlockedLogTests(SynchronousTestCase):
     @if_long
     def test_full_log_pipe_does_not_block_a_member_under_twist(self):
         self.assert_serves_and_exits(script("twist"), "--log-format=text", "etcd")
+
+    def test_warning_of_the_configuration_does_not_block_the_start(self):
+        def is_listening() -> bool:
+            with socket.socket() as client:
+                return client.connect_ex(("127.0.0.1", self.port)) == 0
+
+        self.is_full_at_start = True
+        self.start("env", "ETCD_MISSPELLED=1", script("twistedetcd"))
+        wait_until(is_listening, "the client port", seconds_max=END_SECONDS_MAX)
+        self.assertTrue(any(b"ETCD_MISSPELLED" in line for line in self.reader))
 
     @if_long
     def test_exit_waits_a_bounded_time_to_write_the_fatal_message_to_a_full_log_pipe(self):
