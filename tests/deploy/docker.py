@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import time
 from pathlib import Path
 from typing import Any
 
@@ -84,6 +85,14 @@ class DockerCase(SandboxCase):
 
     def compose(self, arguments: str) -> str:
         return self.shell(f"docker compose -f deploy/compose.yaml {arguments}")
+
+    def events_during(self, *commands: str) -> list[str]:
+        """Run commands, and return in order which services exited or changed their health meanwhile."""
+        since = time.time()
+        self.shell(*commands)
+        line = '{{index .Actor.Attributes "com.docker.compose.service"}} {{.Action}}'
+        options = f"--since={since} --until={time.time()} --filter=event=die --filter=event=health_status"
+        return self.shell(f"docker events {options} --format='{line}'").splitlines()
 
     def lose_volumes(self, *services: str) -> None:
         for service in services:

@@ -129,7 +129,7 @@ class DockerTests(DockerCase):
         self.shell(*compose_procedure("lost quorum"))
         self.assert_cluster_has("greeting")
 
-    def test_upgrade_from_the_last_release_under_load_keeps_the_members_and_all_writes(self) -> None:
+    def test_upgrade_from_the_last_release_under_load_keeps_the_quorum_and_all_writes(self) -> None:
         release = artifacts.release(RELEASES[-1])
         old_image = self.shell(f"docker load --quiet < {release / 'image.tar'}").split()[-1]
         self.shell(f"docker tag {old_image} twistedetcd")
@@ -140,10 +140,13 @@ class DockerTests(DockerCase):
 
         self.build_image()
         self.write_compose_file(COMPOSE_FILE)
-        self.shell(*compose_procedure("To upgrade"))
+        events = self.events_during(*compose_procedure("To upgrade"))
         load.wait_for_more()
         load.stop()
 
+        # The quorum lasts only if each member is healthy again before the next one stops.
+        steps = ("die", "health_status: healthy")
+        self.assertEqual([f"{service} {step}" for service in ENDPOINTS for step in steps], events)
         new_image = self.inspect("twistedetcd")["Id"]
         self.assertNotEqual(self.inspect(old_image)["Id"], new_image)
         for service in ENDPOINTS:
