@@ -125,7 +125,9 @@ class DockerTests(DockerCase):
         self.lose_volumes("etcd2", "etcd3")
         self.compose("up --detach")
         for service in ("etcd2", "etcd3"):
-            eventually(lambda service=service: "waiting" in self.compose(f"logs {service}"), service)
+            # People take longer than the health check does, and `up --wait` fails on an unhealthy container.
+            eventually(lambda service=service: "(unhealthy)" in self.compose(f"ps {service}"), service)
+            self.assertIn("waiting", self.compose(f"logs {service}"))
         self.shell(*compose_procedure("lost quorum"))
         self.assert_cluster_has("greeting")
 
