@@ -157,6 +157,24 @@ class DockerTests(DockerCase):
         self.assertEqual(before, self.voters())
         self.assert_cluster_has("greeting", *load.acknowledged)
 
+    def test_upgrade_fails_at_a_member_that_cannot_start_and_spares_the_others(self) -> None:
+        self.start_cluster()
+        others = self.compose("ps --quiet etcd2 etcd3")
+        self.write_compose_file(COMPOSE_FILE.replace("&member\n", "&member\n  command: [--no-such-flag]\n"))
+        self.assertRaises(CommandError, self.shell, *compose_procedure("To upgrade"))
+        self.assertIn("no-such-flag", self.compose("logs etcd1"))
+        self.assertEqual(others, self.compose("ps --quiet etcd2 etcd3"))
+        eventually(lambda: self.etcdctl("put key value", ENDPOINTS["etcd2"]), "a leader")
+
+    def test_added_volume_is_writable_once_it_is_given_to_the_members_user(self) -> None:
+        text = COMPOSE_FILE.replace(':/var/lib/etcd"]', ':/var/lib/etcd", "backups:/backups"]')
+        self.write_compose_file(text.replace("\nvolumes:\n", "\nvolumes:\n  backups:\n"))
+        write = "run --rm etcd2 touch /backups/file"
+        self.assertIn("Permission denied", str(self.assertRaises(CommandError, self.compose, write)))
+        [chown] = re.findall(r"`(docker compose run [^`]+ chown [^`]+)`", section(DOCS / PAGE, "Compose"))
+        self.shell("cd deploy", chown)
+        self.compose(write)
+
     def use_bitnami_service(self, image: str) -> None:
         service = {"image": image, "environment": APISIX_VARIABLES}
         service |= {"ports": ["127.0.0.1:2379:2379"], "volumes": [f"data:{BITNAMI}"]}
