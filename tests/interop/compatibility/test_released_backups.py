@@ -21,6 +21,7 @@ from tests.interop.releases import (
     RUN,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
+    TENTH_RELEASE,
     unpack_release,
 )
 from tests.interop.replication.test_auto_operations import AutoCase
@@ -73,6 +74,9 @@ class SingleMemberTests(SynchronousTestCase):
 
     def test_encrypted_backup_of_0_8_0_is_restored(self):
         self.assert_encrypted_backup_is_restored(NINTH_RELEASE)
+
+    def test_encrypted_backup_of_0_9_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(TENTH_RELEASE)
 
     def assert_encrypted_backup_is_restored(self, release):
         target = Path(self.mktemp()).absolute()

@@ -20,6 +20,7 @@ from tests.interop.releases import (
     SECOND_RELEASE,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
+    TENTH_RELEASE,
     THIRD_RELEASE,
     unpack_release,
 )
@@ -277,6 +278,7 @@ class SeventhReleaseTests(RollbackMixin, UpgradeCase):
     release = SEVENTH_RELEASE
 
 
+@if_long
 class EighthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.7.0."""
 
@@ -287,3 +289,9 @@ class NinthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.8.0."""
 
     release = NINTH_RELEASE
+
+
+class TenthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.9.0."""
+
+    release = TENTH_RELEASE
