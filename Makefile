@@ -20,7 +20,7 @@ endif
 T ?= tests
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
-# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz and simulate.
+# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz, simulate and test-platforms.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -47,7 +47,7 @@ MINUTES ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: format clean compare-simulation drills soak berkeleydb tools download-etcd
+.PHONY: format clean compare-simulation drills soak berkeleydb tools download-etcd test-platforms
 .DELETE_ON_ERROR:
 
 help:
@@ -64,6 +64,7 @@ help:
 	@echo "  make test-all                       run both"
 	@echo "  make test-long                      run both with more rounds, and the long tests"
 	@echo "  make test-deploy                    test the manual under systemd, Docker and a kubelet; needs root"
+	@echo "  make test-platforms [ARGS=python3.15]  run make run and make test on other Pythons, systems and processors"
 	@echo "  make test-reactors                  run the protocol tests on each supported reactor"
 	@echo "  make check-console                  lint the console's JavaScript"
 	@echo "  make coverage [T=tests.raft]        run the tests and report branch coverage, also in build/coverage"
@@ -136,6 +137,9 @@ DEPLOY_MODULES := $(subst /,.,$(basename $(wildcard tests/deploy/test_*.py)))
 test-deploy: $(VENV)/interop.stamp
 	printf '%s\n' $(if $(filter tests,$(T)),$(DEPLOY_MODULES),$(T)) | DEPLOY_TESTS=1 xargs -P 0 -I {} sh -c \
 	    'report=$$($(BIN)/python -m twisted.trial --temp-directory=_trial_temp.{} {} 2>&1); status=$$?; echo "$$report"; exit $$status'
+
+test-platforms: $(VENV)/dev.stamp
+	$(BIN)/python -m tests.platforms --tests='$(T)' $(ARGS)
 
 test-reactors: $(VENV)/dev.stamp
 	@set -e; for reactor in $(REACTORS); do \

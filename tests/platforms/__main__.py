@@ -1,0 +1,20 @@
+"""The table of platforms.  Usage: ``python -m tests.platforms [--tests=NAME] [PLATFORM...]``."""
+
+import sys
+from functools import partial
+
+from tests.platforms import pythons
+from tests.platforms.runner import Platform, main
+
+PLATFORMS = (
+    # First, because it is quick, and a new release of any library can break it.
+    Platform("unpinned", "real", pythons.check_newest_libraries),
+    Platform("python3.11", "real", partial(pythons.check_readme, version="3.11")),
+    Platform("python3.12", "real", partial(pythons.check_readme, version="3.12")),
+    Platform("python3.13", "real", partial(pythons.check_readme, version="3.13", is_unprivileged=True)),
+    Platform("python3.14", "real", partial(pythons.check_readme, version="3.14")),
+    Platform("python3.15", "real", partial(pythons.check_readme, version="3.15")),
+)
+
+if __name__ == "__main__":
+    sys.exit(main(PLATFORMS, sys.argv[1:]))
