@@ -3,7 +3,7 @@
 import sys
 from functools import partial
 
-from tests.platforms import pythons
+from tests.platforms import macos, pythons
 from tests.platforms.runner import Platform, main
 
 PLATFORMS = (
@@ -14,6 +14,7 @@ PLATFORMS = (
     Platform("python3.13", "real", partial(pythons.check_readme, version="3.13", is_unprivileged=True)),
     Platform("python3.14", "real", partial(pythons.check_readme, version="3.14")),
     Platform("python3.15", "real", partial(pythons.check_readme, version="3.15")),
+    Platform("macos", "imitated", macos.check_readme),
 )
 
 if __name__ == "__main__":
