@@ -54,6 +54,6 @@ class BoundedLineMatcher(SequenceMatcher[str]):
         return Match(alo, blo, 0)
 
 
-def common_prefix_length(one: Iterable[str], other: Iterable[str]) -> int:
+def common_prefix_length(one: Iterable[object], other: Iterable[object]) -> int:
     """Return how many lines or characters are equal before the first difference."""
     return sum(takewhile(bool, (a == b for a, b in zip(one, other, strict=False))))

@@ -28,6 +28,7 @@ from twistedetcd.cli.ctl.inspection_common import (
     print_json_or_lines,
 )
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.line_matcher import common_prefix_length
 from twistedetcd.cli.ctl.revert_rescue import RescuedExecution
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, UINT_TYPE, Flag
@@ -93,8 +94,9 @@ async def _execute_plan(
     flags = _given_switches(invocation, "prefix", "include-leased", "one-per-revision")
     if key is None:
         # The finishing command reads its whole range, so narrow it as far as a command line can say.
-        common = os.path.commonprefix([write.key for write in plan.writes])  # noqa: RUF071 - keys, not paths
-        key, flags = re.split(rb"[^ -~]", common or b"")[0], ["--prefix", *flags]
+        keys = [write.key for write in plan.writes]
+        common = keys[0][: common_prefix_length(min(keys), max(keys))]
+        key, flags = re.split(rb"[^ -~]", common)[0], ["--prefix", *flags]
     history = KeyHistory(client, *(prefix(key) if "--prefix" in flags else (key, None)))
     dump_header = format_header(history.selection, plan.to, (await history.fetch_header()).cluster_id)
 
