@@ -1,7 +1,8 @@
 # Development commands; see `make help`. Targets install their dependencies into .venv on first use.
 
 # Prefer Debian's Python if it can create a venv: unlike many other builds, it is fully optimized.
-PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null || echo python3)
+# If PYTHON is empty, scripts/install.sh looks for one on PATH.
+PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null)
 VENV := .venv
 BIN := $(VENV)/bin
 # The versions that pip installs. CONSTRAINTS= takes the newest that setup.cfg allows.
@@ -18,8 +19,10 @@ endif
 
 # The test package, module or case to run.
 T ?= tests
+# macOS has no nproc.
+CORES = $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
-JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
+JOBS ?= $(shell echo $$(($(CORES) + 1)))
 # Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz, simulate and test-platforms.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
@@ -173,7 +176,7 @@ dist: $(VENV)/dev.stamp
 	$(BIN)/python -m twisted.trial tests.test_sdist
 	$(BIN)/python -m build --quiet
 	$(BIN)/python -m venv build/wheel-venv
-	build/wheel-venv/bin/python -m pip --disable-pip-version-check --quiet install --prefer-binary dist/*.whl
+	VENV=build/wheel-venv CONSTRAINTS= sh scripts/install.sh pip dist/*.whl
 	build/wheel-venv/bin/python -I .ci/check_wheel.py
 
 download-etcd:
@@ -213,7 +216,7 @@ simulate: SECONDS = 60
 simulate: $(VENV)/dev.stamp
 	@set -e; for members in $(MEMBERS); do \
 	    $(BIN)/python -m twistedetcd.testing.simulate --seeds $(SEEDS) --seconds $(SECONDS) \
-	        --members $$members --jobs $$(nproc) $(ARGS); \
+	        --members $$members --jobs $(CORES) $(ARGS); \
 	done
 
 compare-simulation: REVISION ?= HEAD
@@ -267,8 +270,11 @@ $(BIOME)/stamp: | $(VENV)/interop.stamp
 	$(INSTALL) biome $(BIOME) $(BIOME_VERSION)
 	@touch $@
 
-$(BIN)/python:
+# Until something is installed in it, the environment may be one whose Python is too old, so it is checked each time.
+$(BIN)/python: $(if $(wildcard $(VENV)/run.stamp),,FORCE)
 	$(INSTALL) venv $(PYTHON)
+
+FORCE:
 
 berkeleydb: $(VENV)/dev.stamp
 	@$(INSTALL) berkeleydb

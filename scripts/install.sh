@@ -52,21 +52,72 @@ install_conda_packages() {
 }
 
 # Without pins, an older release with a wheel is better than the newest one, which would need a compiler.
-pip_install() { "$python" -m pip --disable-pip-version-check --quiet install --prefer-binary "$@"; }
+pip_install() {
+    # The exception is lmdb 1.7, whose wheel for any platform has no compiled code and cannot be imported.
+    # setup.cfg allows 1.7, because its other wheels work.
+    "$python" -c 'import lmdb' >/dev/null 2>&1 || set -- "$@" 'lmdb != 1.7.*'
+    "$python" -m pip --disable-pip-version-check --quiet install --prefer-binary "$@"
+}
 
 # Unlike --constraint, the variables also pin what pip needs to build a package. Older pips read only the first.
 pip_install_pinned() (
-    [ -z "${CONSTRAINTS-}" ] || export PIP_CONSTRAINT="$CONSTRAINTS" PIP_BUILD_CONSTRAINT="$CONSTRAINTS"
+    if [ -n "${CONSTRAINTS-}" ]; then
+        export PIP_CONSTRAINT="$CONSTRAINTS" PIP_BUILD_CONSTRAINT="$CONSTRAINTS"
+        # Building these needs Rust. Where only older releases have wheels, as on Intel Macs, give up the pins at once.
+        set -- --only-binary=bcrypt,cryptography "$@"
+    fi
     pip_install "$@"
 )
 
+is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
+
+# Debian's Pythons lack ensurepip without a further package, and venv would leave an incomplete directory.
+has_ensurepip() { "$1" -c 'import ensurepip' >/dev/null 2>&1; }
+
+provide_ensurepip() { has_ensurepip "$1" || { install_debian_packages python3-venv && has_ensurepip "$1"; }; }
+
+# Prints a usable python3.N from PATH. Those that constraints.txt covers come first, and the last of them needs a compiler.
+find_versioned_python() (
+    IFS=:
+    for version in 14 13 12 11 15 '[1-9][0-9]'; do
+        for directory in $PATH; do
+            for candidate in "$directory"/python3.$version; do
+                if is_new_enough "$candidate" && has_ensurepip "$candidate"; then
+                    echo "$candidate"
+                    return
+                fi
+            done
+        done
+    done
+    false
+)
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+# Creates the environment, unless it works. Takes its Python, or looks for one.
 step_venv() {
-    # Debian's python3 lacks ensurepip without python3-venv, and venv would leave an incomplete directory.
-    "$1" -c 'import ensurepip' 2>/dev/null || install_debian_packages python3-venv || {
-        echo 'Python 3.11 with venv is needed: install the package python3-venv, then call make again.'
-        exit 1
+    if is_new_enough "$python"; then
+        return
+    elif [ -e "$python" ] && [ ! -e "$home/pyvenv.cfg" ]; then
+        fail "$VENV has no Python 3.11 or later, and is not a virtual environment that can be rebuilt: choose another VENV."
+    elif [ $# -gt 0 ]; then
+        base=$1
+        is_new_enough "$base" || fail "$base is not Python 3.11 or later: install one, and give its name or path as PYTHON."
+        provide_ensurepip "$base" ||
+            fail "$base has no ensurepip: install its venv package, such as python3-venv, then run make again."
+    elif is_new_enough python3 && provide_ensurepip python3; then
+        base=python3
+    else
+        base=$(find_versioned_python) ||
+            fail 'Install Python 3.11 or later with its venv module (python3-venv on Debian), then run make again.'
+    fi
+    "$base" -m venv --clear "$VENV" || {
+        rm -rf "$VENV"
+        fail "$base could not create $VENV: see above."
     }
-    "$1" -m venv --clear "$VENV"
 }
 
 step_pip() {
@@ -135,11 +186,14 @@ unpack_proxy() {
 
 # Downloads etcd's release binaries. Takes the version and the URL of the releases.
 step_etcd() {
-    archive=etcd-v$1-linux-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/').tar.gz
+    processor=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+    archive=etcd-v$1-linux-$processor.tar.gz checker=sha256sum
+    # The tar of macOS also unpacks zip files.
+    [ "$(uname -s)" != Darwin ] || archive=etcd-v$1-darwin-$processor.zip checker='shasum -a 256'
     mkdir -p "build/etcd-$1"
     cd "build/etcd-$1"
     curl --fail --silent --show-error --location --remote-name-all "$2/v$1/$archive" "$2/v$1/SHA256SUMS"
-    sha256sum --check --ignore-missing SHA256SUMS
+    grep -F "$archive" SHA256SUMS | $checker -c -
     tar --extract --strip-components=1 --no-same-owner --file="$archive"
 }
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from cryptography.utils import CryptographyDeprecationWarning
 
 ROOT = Path(__file__).parents[1]
-FIRST_UNPINNED_PYTHON = (3, 15)
+FIRST_UNPINNED_PYTHON = (3, 16)
 
 
 def has_pinned_versions(constraints, installed_version=metadata.version):

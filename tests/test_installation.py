@@ -11,6 +11,7 @@ from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SynchronousTestCase
 
 ROOT = Path(__file__).parents[1]
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 
 
 def requirements(text, version, implementation="CPython"):
@@ -35,7 +36,7 @@ class ConstraintTests(SynchronousTestCase):
     def test_every_requirement_is_pinned_within_its_range_on_each_tested_python(self):
         setup = ConfigParser()
         setup.read(ROOT / "setup.cfg")
-        for version in ("3.11", "3.12", "3.13", "3.14"):
+        for version in PYTHONS:
             pins = requirements(self.pins, version)
             for text in (setup["options"]["install_requires"], *setup["options.extras_require"].values()):
                 for name, requirement in requirements(text, version).items():
@@ -45,11 +46,11 @@ class ConstraintTests(SynchronousTestCase):
                     self.assertIn(pin.version, requirement.specifier, f"{name}: run `make constraints`")
 
     def test_nothing_is_pinned_on_other_interpreters(self):
-        self.assertEqual({}, requirements(self.pins, "3.15"))
+        self.assertEqual({}, requirements(self.pins, "3.16"))
         self.assertEqual({}, requirements(self.pins, "3.11", "PyPy"))
 
 
-class ScriptTests(SynchronousTestCase):
+class ScriptCase(SynchronousTestCase):
     """The script sees only fake programs, which log their arguments."""
 
     def setUp(self):
@@ -83,6 +84,8 @@ class ScriptTests(SynchronousTestCase):
     def commands(self):
         return self.log.read_text().splitlines()
 
+
+class PackageTests(ScriptCase):
     def test_failed_pinned_install_is_reported_and_repeated_without_the_pins(self):
         self.fake_python('[ -z "$PIP_CONSTRAINT" ]')
         done = self.install("pip", "package")
@@ -99,6 +102,18 @@ class ScriptTests(SynchronousTestCase):
         self.fake("python", 'echo "$*"')
         self.assertIn("--prefer-binary", self.install("pip", "package", constraints="").stdout)
 
+    def test_lmdb_1_7_is_excluded_unless_a_working_lmdb_is_installed(self):
+        for import_status, is_excluded in ((0, False), (1, True)):
+            self.fake("python", f'[ "$2" != "import lmdb" ] || exit {import_status}; echo "$*"')
+            arguments = self.install("pip", "package", constraints="").stdout
+            self.assertEqual(is_excluded, "lmdb != 1.7.*" in arguments, arguments)
+
+    def test_rust_is_not_compiled_only_to_match_a_pin(self):
+        self.fake("python", 'echo "$*"; false')
+        pinned, _, unpinned = self.install("pip", "package").stdout.splitlines()
+        self.assertIn("--only-binary=bcrypt,cryptography", pinned)
+        self.assertNotIn("--only-binary", unpinned)
+
     def test_apt_is_asked_only_for_missing_packages(self):
         self.fake_python()
         self.fake("dpkg-query", 'case "$*" in *libdb*) exit 1 ;; esac; echo installed')
@@ -114,3 +129,120 @@ class ScriptTests(SynchronousTestCase):
         [line] = (done.stdout + done.stderr).splitlines()
         self.assertIn("libdb5.3-dev", line)
         self.assertNotIn("apt-get", self.log.read_text())
+
+
+class InterpreterTests(ScriptCase):
+    """Which Python the Makefile builds its environment with.  A fake Python copies itself into it."""
+
+    def setUp(self):
+        super().setUp()
+        self.fake("id", "echo 1000")
+        self.fake("dpkg-query", "false")
+        for name in ("sh", "cp", "mkdir", "rm", "touch"):
+            (self.home / "bin" / name).symlink_to(shutil.which(name))
+        for name in ("Makefile", "scripts", "setup.cfg", "pyproject.toml"):
+            (self.home / name).symlink_to(ROOT / name)
+        self.venv = self.home / ".venv"
+
+    def fake_interpreter(self, name, minor, has_ensurepip=True, venv_status=0):
+        self.fake(
+            name,
+            f"""case "$*" in
+            *version_info*) [ {minor} -ge 11 ] ;;
+            *ensurepip*) {str(has_ensurepip).lower()} ;;
+            '-m venv --clear .venv')
+                rm -rf .venv; mkdir -p .venv/bin; cp "$0" .venv/bin/python; touch .venv/pyvenv.cfg
+                exit {venv_status} ;;
+            --version) echo {minor} ;;
+            esac""",
+        )
+
+    def leave_environment(self, minor):
+        self.fake_interpreter("earlier", minor)
+        command = [self.home / "bin/earlier", "-m", "venv", "--clear", ".venv"]
+        subprocess.run(command, cwd=self.home, check=True)
+
+    def make(self, python=""):
+        return subprocess.run(
+            [shutil.which("make"), "--silent", ".venv/run.stamp", f"PYTHON={python}"],
+            cwd=self.home,
+            env={"PATH": str(self.home / "bin")},
+            capture_output=True,
+            text=True,
+        )
+
+    def assert_uses(self, minor, python=""):
+        done = self.make(python)
+        self.assertEqual(0, done.returncode, done.stderr)
+        self.assertEqual(minor, int(subprocess.check_output([self.venv / "bin/python", "--version"])))
+
+    def assert_refused(self, advice, python=""):
+        done = self.make(python)
+        self.assertNotEqual(0, done.returncode)
+        [sentence] = [line for line in done.stderr.splitlines() if "***" not in line]  # make's own line
+        self.assertIn(advice, sentence)
+
+    def test_python3_is_used_if_it_is_new_enough(self):
+        self.fake_interpreter("python3", 11)
+        self.fake_interpreter("python3.14", 14)
+        self.assert_uses(11)
+
+    def test_old_python3_is_replaced_by_one_that_runs_and_has_ensurepip(self):
+        self.fake_interpreter("python3", 9)
+        self.fake("python3.14", "echo 'pyenv: python3.14: command not found' >&2; exit 127")
+        self.fake_interpreter("python3.13", 13, has_ensurepip=False)
+        self.fake_interpreter("python3.12", 12)
+        self.assert_uses(12)
+
+    def test_python3_without_ensurepip_is_replaced_too(self):
+        self.fake_interpreter("python3", 12, has_ensurepip=False)
+        self.fake_interpreter("python3.11", 11)
+        self.assert_uses(11)
+
+    def test_every_python_with_pins_is_preferred_to_one_without(self):
+        self.fake_interpreter("python3.10", 10)
+        self.fake_interpreter("python3.16", 16)
+        for version in PYTHONS:
+            minor = int(version.removeprefix("3."))
+            self.fake_interpreter(f"python{version}", minor)
+            self.assert_uses(minor)
+            (self.home / f"bin/python{version}").unlink()
+            shutil.rmtree(self.venv)
+        self.assert_uses(16)
+
+    def test_lack_of_a_usable_python_takes_one_sentence_and_leaves_no_environment(self):
+        self.fake_interpreter("python3", 9)
+        self.fake_interpreter("python3.10", 10)
+        self.assert_refused("Install Python 3.11 or later")
+        self.assertFalse(self.venv.exists())
+
+    def test_explicit_python_is_never_replaced(self):
+        self.fake_interpreter("python3", 13)
+        self.fake_interpreter("old", 10)
+        self.fake_interpreter("partial", 12, has_ensurepip=False)
+        self.assert_refused("old is not Python 3.11 or later", "old")
+        self.assert_refused("absent is not Python 3.11 or later", "absent")
+        self.assert_refused("partial has no ensurepip", "partial")
+        self.assertFalse(self.venv.exists())
+
+    def test_environment_that_could_not_be_completed_is_removed(self):
+        self.fake_interpreter("python3", 13, venv_status=1)
+        self.assert_refused("could not create .venv")
+        self.assertFalse(self.venv.exists())
+
+    def test_environment_with_an_old_python_is_rebuilt(self):
+        self.leave_environment(9)
+        self.fake_interpreter("new", 13)
+        self.assert_uses(13, "new")
+
+    def test_environment_that_works_is_kept(self):
+        self.leave_environment(11)
+        self.fake_interpreter("new", 13)
+        self.assert_uses(11, "new")
+
+    def test_old_installation_that_is_no_virtual_environment_is_not_removed(self):
+        self.leave_environment(9)
+        (self.venv / "pyvenv.cfg").unlink()
+        self.fake_interpreter("python3", 13)
+        self.assert_refused("is not a virtual environment")
+        self.assertTrue((self.venv / "bin/python").exists())
