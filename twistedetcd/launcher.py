@@ -6,6 +6,8 @@ import gc
 import os
 import signal
 
+from twistedetcd.cli.broken_libraries import report_broken_libraries
+
 
 def main() -> None:
     """Run `twistedetcd.tap.main`, and exit on SIGTERM or SIGINT during startup even as PID 1."""
@@ -15,6 +17,7 @@ def main() -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: os._exit(0))
     gc.disable()  # until `tap.makeService` returns
+    report_broken_libraries()
     from twistedetcd import tap
 
     tap.main()

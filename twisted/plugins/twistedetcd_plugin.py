@@ -6,10 +6,20 @@ Every ``twistd`` command imports this module, so it must not load the server.
 
 from twisted.application.service import ServiceMaker
 
+from twistedetcd.cli.broken_libraries import report_broken_libraries
 from twistedetcd.interfaces import IBackendFactory, IPeerTransportFactory, IWALFactory
 from twistedetcd.util.lazy_plugin import LazyPlugin
 
-etcd = ServiceMaker("etcd", "twistedetcd.tap", "An etcd v3.6-compatible server.", "etcd")
+
+class _ServerMaker(ServiceMaker):
+    @property
+    def options(self):
+        """The class of the options, which ``twistd`` asks for only if this is its command."""
+        report_broken_libraries()
+        return super().options
+
+
+etcd = _ServerMaker("etcd", "twistedetcd.tap", "An etcd v3.6-compatible server.", "etcd")
 berkeleydb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.berkeleydb:BerkeleyDBFactory")
 lmdb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.lmdb:LMDBFactory")
 memory_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.memory:MemoryFactory")

@@ -1,0 +1,62 @@
+"""The programs report a compiled library that cannot be imported in one sentence; other programs raise."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.servers import ENVIRONMENT, script
+
+MISSING_OBJECT = "raise ImportError('libx.so.1: cannot open shared object file')"
+# lmdb 1.7 tries to compile itself, and cffi reports the failure.
+FAILED_COMPILATION = "raise Exception('CompileError: gcc' + ' -flag' * 200 + '\\nreturned 1')"
+
+
+class BrokenLibraryTests(SynchronousTestCase):
+    def errors(self, package, source, *command):
+        """Run a command that must fail, with a package replaced, and return the lines of its stderr."""
+        directory = Path(self.mktemp()).absolute()
+        (directory / package).mkdir(parents=True)
+        (directory / package / "__init__.py").write_text(source)
+        path = os.pathsep.join(filter(None, (str(directory), ENVIRONMENT.get("PYTHONPATH"))))
+        environment = {**ENVIRONMENT, "PYTHONPATH": path}
+        done = subprocess.run(
+            command, cwd=directory, env=environment, capture_output=True, text=True, timeout=120
+        )
+        self.assertEqual(1, done.returncode, done.stderr)
+        return done.stderr.splitlines()
+
+    def assert_reported(self, package, source, program, *arguments):
+        lines = self.errors(package, source, script(program), *arguments)
+        self.assertEqual(1, len(lines), lines)
+        self.assertRegex(lines[0], f"cannot import the library {package} .* -m pip install .* {package}`$")
+        return lines[0]
+
+    def test_server_names_the_library_the_cause_and_the_remedy(self):
+        self.assertIn("libx.so.1", self.assert_reported("cryptography", MISSING_OBJECT, "twistedetcd"))
+
+    def test_any_exception_during_the_import_counts_and_is_shortened(self):
+        sentence = self.assert_reported("lmdb", FAILED_COMPILATION, "twistedetcd")
+        self.assertLess(sentence.count("-flag"), 50)
+
+    def test_twistd_reports_it(self):
+        self.assert_reported("cryptography", MISSING_OBJECT, "twistd", "-n", "etcd")
+
+    def test_ctl_reports_it(self):
+        arguments = "--endpoints=unixs://absent.socket:0", "get", "key"
+        self.assert_reported("cryptography", MISSING_OBJECT, "twistedetcdctl", *arguments)
+
+    def test_utl_reports_it(self):
+        self.assert_reported("lmdb", MISSING_OBJECT, "twistedetcdutl", "snapshot", "restore", __file__)
+
+    def test_other_errors_keep_their_traceback(self):
+        source = "def setproctitle(title): raise ValueError('a bug')\nsetthreadtitle = setproctitle"
+        lines = self.errors("setproctitle", source, script("twistedetcd"))
+        self.assertEqual(("Traceback (most recent call last):", "ValueError: a bug"), (lines[0], lines[-1]))
+
+    def test_embedding_program_gets_the_import_error(self):
+        program = "from twistedetcd import Config, EtcdService; EtcdService(Config.from_options())"
+        lines = self.errors("lmdb", MISSING_OBJECT, sys.executable, "-c", program)
+        self.assertEqual("ImportError: libx.so.1: cannot open shared object file", lines[-1])
