@@ -11,7 +11,7 @@ on:
 permissions:
   contents: read
 
-# The jobs run as root in Debian containers, so that make can install the packages that the tests need.
+# The Linux jobs run as root in Debian containers, so that make can install the packages that the tests need.
 env:
   PYTHON: python3
   # The checkout belongs to another user, and the tests read its history.
@@ -24,7 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
@@ -36,6 +36,38 @@ jobs:
           fetch-depth: 0 # the upgrade tests run earlier releases
       - run: make test
       - run: make test-extended
+
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    container:
+      image: python:3.14-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+      - run: make test
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: make test
+
+  # What a user gets from `pip install` on the newest Python. Any library's release can break it, so it blocks no change.
+  unpinned:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: python:3.15-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+      - run: make test CONSTRAINTS=
 
   docs:
     runs-on: ubuntu-latest
