@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import mmap
 import os
+import resource
 import subprocess
 import sys
 from collections.abc import Callable
@@ -402,6 +404,62 @@ class AddressSpaceTests(SynchronousTestCase):
         self.assertEqual(sizes[0], sizes[1])
         self.assertGreater(sizes[0], 4 << 30)
         self.assertIn("not enough address space", done.stderr)
+
+
+class ReservationTests(SynchronousTestCase):
+    """A process without a limit of its own, on a system that refuses mappings above `granted_bytes`."""
+
+    full_bytes = 64 << 20
+    granted_bytes = 1000 * full_bytes
+
+    def setUp(self) -> None:
+        self.directory = self.mktemp()
+        os.mkdir(self.directory)
+        self.reserved: list[int] = []
+        open_environment, share = lmdb.open, lmdb_backend._address_space_bytes_per_map
+
+        def reserve(size: int, refusal: Exception) -> None:
+            if size > self.granted_bytes:
+                raise refusal
+            self.reserved.append(size)
+
+        def open_lmdb(path, map_size, **options):
+            reserve(map_size, lmdb.MemoryError("no address space"))
+            return open_environment(path, map_size, **options)
+
+        def map_memory(descriptor, size, **options):
+            reserve(size, OSError("no address space"))
+            return mock.Mock()
+
+        self.patch(lmdb, "open", open_lmdb)
+        self.patch(mmap, "mmap", map_memory)
+        self.patch(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
+        self.patch(lmdb_backend, "DEFAULT_MAP_BYTES", self.full_bytes)
+        self.patch(lmdb_backend, "_address_space_bytes_per_map", share.__wrapped__)  # without its cache
+
+    def open(self) -> LMDBBackend:
+        backend = LMDBBackend(self.directory)
+        self.addCleanup(backend.close)
+        return backend
+
+    def test_nothing_but_the_map_is_reserved_if_the_system_grants_it(self):
+        self.assertIsNone(self.open().reduced_map_bytes)
+        self.assertEqual([self.full_bytes], self.reserved)
+
+    def test_refused_map_shrinks_to_about_a_third_of_what_is_granted_and_stays_so(self):
+        self.granted_bytes = 48 << 20
+        backend = self.open()
+        self.assertTrue(14 << 20 <= backend.reduced_map_bytes <= 16 << 20, backend.reduced_map_bytes)
+        self.reserved.clear()
+        backend.begin_bulk_load()
+        backend.write({b"key": {b"a": b"1"}})
+        backend.end_bulk_load()
+        self.assertEqual({backend.reduced_map_bytes}, set(self.reserved))
+
+    def test_store_that_fills_the_default_map_can_grow_by_a_quarter(self):
+        LMDBBackend(self.directory).close()
+        os.truncate(os.path.join(self.directory, FILE), self.full_bytes)
+        self.assertGreaterEqual(self.open().environment.info()["map_size"], self.full_bytes * 5 // 4)
 
 
 class BulkLoadTests(SynchronousTestCase):

@@ -74,7 +74,11 @@ class DefragmentationTests(ServiceCase):
 
     @inlineCallbacks
     def test_limited_address_space_lowers_the_quota_and_allows_defragmentation(self) -> Any:
-        with mock.patch("twistedetcd.backends.lmdb._address_space_bytes_per_map", return_value=400 << 20):
+        with mock.patch.multiple(
+            "twistedetcd.backends.lmdb",
+            _is_address_space_unlimited=lambda: False,
+            _address_space_bytes_per_map=lambda: 400 << 20,
+        ):
             etcd = yield self.started()
             yield etcd.member.defragmentation.run()
         self.assertEqual(300 << 20, etcd.member.quota.bytes_max)

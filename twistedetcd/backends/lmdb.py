@@ -10,9 +10,10 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import resource
 import struct
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import cache, cached_property, partial
 from threading import Lock
@@ -211,12 +212,8 @@ class LMDBBackend:
         default = DATABASE_FILE if is_lmdb_file(os.path.join(directory, DATABASE_FILE)) else LMDB_FILE_NAME
         self.path = path = os.path.join(directory, file_name or default)
         self._format_options = select_lmdb_format(path)
-        self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
-        elif map_bytes is None:
-            map_bytes = _default_map_bytes(path)
-            self.reduced_map_bytes = map_bytes if map_bytes < DEFAULT_MAP_BYTES else None
         with ExitStack() as locks:
             if not file_name and default == LMDB_FILE_NAME:  # the lock that earlier releases take
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
@@ -226,7 +223,9 @@ class LMDBBackend:
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
-        self._descriptor, self._map_bytes = descriptor, map_bytes
+        self._descriptor = descriptor
+        self._map_bytes = map_bytes  # The first opening replaces None with the default size.
+        self.reduced_map_bytes: int | None = None
         self._background_sync: BackgroundSync | None = None
         self._write_lock = Lock()  # keeps the file unchanged while it is searched for damage
         self._open_environment(read_only)
@@ -235,21 +234,26 @@ class LMDBBackend:
         path = self.path
         # Copy-on-write, because views read it concurrently.
         self._bucket_handles: dict[bytes, _BucketHandle] = {}
+        open_with_map = partial(
+            lmdb.open,
+            path,
+            subdir=False,
+            max_dbs=_BUCKETS_MAX,
+            max_readers=_READERS_MAX,
+            mode=0o600,
+            readahead=False,
+            meminit=True,  # Otherwise the unused parts of pages hold process memory, such as passwords.
+            sync=sync,
+            readonly=read_only,
+            lock=not read_only,  # Our own lock excludes writers.
+            **self._format_options,
+        )
         try:
-            self.environment = lmdb.open(
-                path,
-                map_size=self._map_bytes,
-                subdir=False,
-                max_dbs=_BUCKETS_MAX,
-                max_readers=_READERS_MAX,
-                mode=0o600,
-                readahead=False,
-                meminit=True,  # Otherwise the unused parts of pages hold process memory, such as passwords.
-                sync=sync,
-                readonly=read_only,
-                lock=not read_only,  # Our own lock excludes writers.
-                **self._format_options,
-            )
+            if self._map_bytes is None:
+                self.environment, self._map_bytes = _open_with_default_map(path, open_with_map)
+                self.reduced_map_bytes = self._map_bytes if self._map_bytes < DEFAULT_MAP_BYTES else None
+            else:
+                self.environment = open_with_map(map_size=self._map_bytes)
         except lmdb.MemoryError as error:
             self._file_locks.close()
             raise BackendError(
@@ -463,14 +467,40 @@ def _check_structure(descriptor: int, path: str) -> bool:
     return reader is not None
 
 
-def _default_map_bytes(path: str) -> int:
-    """Choose a map size that leaves address space for the heap and for other stores of this process."""
+def _open_with_default_map(
+    path: str, open_with_map: Callable[..., lmdb.Environment]
+) -> tuple[lmdb.Environment, int]:
+    """
+    Open a store with a map that leaves address space for the heap and for other stores of this process.
+
+    The free space is measured only if it may be scarce, because measuring reserves several times the map.
+    Under QEMU 7.2's user mode, each GiB that was ever reserved costs 8 MiB of memory.
+
+    Returns:
+        The environment, and the size of its map.
+    """
+    if _is_address_space_unlimited():
+        size = _map_bytes_for(path, DEFAULT_MAP_BYTES)
+        # Systems refuse a map with various errors.  An error with another cause is raised again below.
+        with suppress(lmdb.Error):
+            return open_with_map(map_size=size), size
+    size = _map_bytes_for(path, min(_address_space_bytes_per_map(), _free_address_space_bytes() * 3 // 5))
+    return open_with_map(map_size=size), size
+
+
+def _is_address_space_unlimited() -> bool:
+    """Return whether this is a 64-bit process without ``ulimit -v``.  The kernel may still grant less."""
+    soft_limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+    return soft_limit == resource.RLIM_INFINITY and sys.maxsize > DEFAULT_MAP_BYTES
+
+
+def _map_bytes_for(path: str, wanted_bytes: int) -> int:
+    """Return the wanted size of a map, or more if the existing store needs that to grow by a quarter."""
     try:
         existing = os.path.getsize(path)
     except OSError:
-        existing = 0  # The store is new, or opening it reports the error.
-    wanted = min(_address_space_bytes_per_map(), _free_address_space_bytes() * 3 // 5)
-    return max(wanted, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
+        existing = 0  # Opening the store reports the error.
+    return max(wanted_bytes, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
 
 
 @cache
