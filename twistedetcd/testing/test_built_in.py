@@ -130,3 +130,5 @@ class ClusterTests(PluginKit, SynchronousTestCase):
     """Three real members with the default plugins."""
 
     backend, wal, peer_transport = "lmdb", "segments", "auto"
+    # Under an emulator, each start of a member takes 15 s of CPU time, and all three may share a busy core.
+    wait_seconds = 600.0
