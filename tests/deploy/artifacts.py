@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.deploy.apt import Apt, unpack
 from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_base, list_images
 from tests.interop.fork_server import ROOT
 from tests.interop.procedures import DOCS, section
@@ -29,8 +30,11 @@ CACHE = ROOT / "build" / "deploy"
 DEBIAN_PACKAGES = (
     *("mmdebstrap", "buildah", "golang-github-containers-common", "systemd-container", "iproute2"),
     *("containerd", "runc", "containernetworking-plugins", "iptables", "conntrack"),
-    *("docker.io", "tini", "dpkg-dev"),
+    *("tini", "dpkg-dev"),
 )
+DOCKER_RELEASE = "trixie"
+DOCKER_PACKAGES = ("docker.io", "docker-cli", "docker-buildx", "containerd")
+"""They run on Debian 12, but that release's runc needs a newer C library, so they use the one above."""
 KUBERNETES_PACKAGES = (
     *(f"kubernetes-{part}=1.34" for part in ("node", "server", "client")),
     *("kubernetes-helm", "coredns"),
@@ -50,18 +54,18 @@ int main() { signal(SIGTERM, stop); for (;;) pause(); }
 
 
 @contextmanager
-def locked(name: str) -> Iterator[None]:
+def locked(name: str, cache: Path = CACHE) -> Iterator[None]:
     """Make other test processes wait."""
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / f"{name}.lock").open("w") as lock:
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
-def cached(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
+def cached(name: str, inputs: object, build: Callable[[Path], object], cache: Path = CACHE) -> Path:
     """Return a directory that ``build`` has filled, and fill it again if the inputs have changed."""
-    directory, stamp = CACHE / name, CACHE / f"{name}.stamp"
-    with locked(name):
+    directory, stamp = cache / name, cache / f"{name}.stamp"
+    with locked(name, cache):
         if not (directory.exists() and stamp.exists() and stamp.read_text() == repr(inputs)):
             stamp.unlink(missing_ok=True)
             if directory.exists():
@@ -83,34 +87,27 @@ def digest(files: list[Path]) -> str:
     return hashlib.sha256(repr([(path, (ROOT / path).read_bytes()) for path in files]).encode()).hexdigest()
 
 
-def download_debian_packages(apt: Path, *arguments: str) -> list[Path]:
-    """Download what ``apt-get install`` would install into a new directory, and return the packages."""
-    for name in ("lists/partial", "archives/partial"):
-        (apt / name).mkdir(parents=True)
-    options = (f"Dir::State::Lists={apt}/lists", f"Dir::Cache={apt}", "Debug::NoLocking=1")
-    apt_get = ("apt-get", "-qq", "-oAPT::Sandbox::User=root", *(f"-o{option}" for option in options))
-    run(*apt_get, "update")
-    run(*apt_get, "install", "--download-only", "--no-install-recommends", *arguments)
-    return list(apt.glob("archives/*.deb"))
-
-
 def tools() -> Path:
     """Return the unpacked Debian packages, which the scripts lay over /usr."""
 
     def build(directory: Path) -> None:
-        for name in ("bin", "sbin", "lib"):
-            (directory / "usr" / name).mkdir(parents=True)
-            (directory / name).symlink_to(f"usr/{name}")
-        apt = directory / "apt"
-        unpack = 'dpkg-deb --fsys-tarfile "$1" | tar --extract --keep-directory-symlink --directory="$2"'
-        for package in download_debian_packages(apt, "--reinstall", *DEBIAN_PACKAGES):
-            run("bash", "-o", "pipefail", "-c", unpack, "-", str(package), str(directory))
+        with Apt(directory / "apt") as apt:
+            unpack(apt.download_with_dependencies("--reinstall", *DEBIAN_PACKAGES), directory)
         for name in ("iptables", "ip6tables"):  # the package's installation would link these
             for suffix in ("", "-save", "-restore"):
                 (directory / f"usr/sbin/{name}{suffix}").symlink_to("xtables-nft-multi")
-        shutil.rmtree(apt)
 
     return cached("tools", DEBIAN_PACKAGES, build)
+
+
+def docker() -> Path:
+    """Return the unpacked packages of Debian 13's Docker, which builds with BuildKit, unlike Debian 12's."""
+
+    def build(directory: Path) -> None:
+        with Apt(directory / "apt", release=DOCKER_RELEASE) as apt:
+            unpack(apt.download(*DOCKER_PACKAGES), directory)
+
+    return cached("docker", (DOCKER_RELEASE, DOCKER_PACKAGES), build)
 
 
 def conda_programs(name: str, *packages: str) -> Path:
@@ -213,16 +210,14 @@ def package_mirror() -> Path:
     [extras] = re.findall(r"ARG EXTRAS=(.+)", dockerfile)
 
     def build(directory: Path) -> None:
-        apt, debs, status = directory / "apt", directory / "debian", directory / "status"
+        debs = directory / "debian"
         debs.mkdir()
         # Dependencies are resolved against what the base image has, and not what this machine has.
-        status.write_text(
-            run("tar", "--extract", "--to-stdout", f"--file={debian()}", "./var/lib/dpkg/status")
-        )
-        for package in download_debian_packages(apt, f"-oDir::State::status={status}", *packages):
-            package.rename(debs / package.name.replace("%", "_"))  # a web server would decode it
+        status = run("tar", "--extract", "--to-stdout", f"--file={debian()}", "./var/lib/dpkg/status")
+        with Apt(directory / "apt", status=status) as apt:
+            for package in apt.download_with_dependencies(*packages):
+                package.rename(debs / package.name.replace("%", "_"))  # a web server would decode it
         (debs / "Packages").write_text(run(*with_tools(), "env", f"--chdir={debs}", "dpkg-scanpackages", "."))
-        shutil.rmtree(apt)
 
         download = (sys.executable, "-m", "pip", "download", f"--dest={directory / 'python'}")
         run(*download, f"--constraint={ROOT / 'constraints.txt'}", f"{ROOT}[{extras}]", "setuptools")

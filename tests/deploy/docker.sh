@@ -1,7 +1,10 @@
 # Start Docker's engine in sandbox.sh, with a base image whose apt and pip use a package mirror in the sandbox.
-# The arguments are the Compose plugin, the archive of a Debian root file system, and the mirror's directory.
+# The arguments are the Compose plugin, the archive of a Debian root file system, the mirror's directory, and
+# Docker's unpacked packages.
 gateway=172.17.0.1
 
+# Only this sandbox gets Docker's containerd. The kubelet keeps the one in the tools.
+mount -t overlay docker -o "lowerdir=$4/usr:/usr" /usr
 mount --make-rshared /
 # The engine writes to /opt. The checkout may be there, so it is overlaid instead of hidden.
 mkdir opt opt-work

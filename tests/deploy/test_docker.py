@@ -54,6 +54,10 @@ class DockerTests(DockerCase):
         error = self.assertRaises(CommandError, self.etcdctl, "put key value", endpoint)
         self.assertIn("user name is empty", str(error))
 
+    def test_manuals_command_builds_the_image_with_buildkit(self) -> None:
+        comments = self.shell("docker history --format='{{.Comment}}' twistedetcd")
+        self.assertIn("buildkit.dockerfile", comments)
+
     def test_volume_keeps_the_writes_through_stop_kill_restart_and_removal(self) -> None:
         container = self.run_container()
         # A member that missed the ten seconds of `docker stop` would be killed too.
