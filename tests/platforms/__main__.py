@@ -3,7 +3,7 @@
 import sys
 from functools import partial
 
-from tests.platforms import macos, pythons
+from tests.platforms import arm64, cluster, macos, pythons
 from tests.platforms.runner import Platform, main
 
 PLATFORMS = (
@@ -15,6 +15,8 @@ PLATFORMS = (
     Platform("python3.14", "real", partial(pythons.check_readme, version="3.14")),
     Platform("python3.15", "real", partial(pythons.check_readme, version="3.15")),
     Platform("macos", "imitated", macos.check_readme),
+    Platform("arm64", "emulated", arm64.check_conformance),
+    Platform("cluster", "mixed", cluster.check_three_platforms),
 )
 
 if __name__ == "__main__":
