@@ -21,8 +21,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
-from twistedetcd.protocols.http1.connections import IdleConnections
-from twistedetcd.protocols.http1.site import report_to_port
+from twistedetcd.protocols.http1.channel import report_to_port
+from twistedetcd.protocols.http1.connections import IdleConnections, PortConnections
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.util.log_events import format_host_port, log_event
 from twistedetcd.util.log_limit import LogLimiter
@@ -96,7 +96,7 @@ class PeerPortProtocol(TwistedProtocol):
             inner = factory.http.buildProtocol(self.transport.getPeer())
             # This port's limit exceeds the file descriptors that a full client port leaves, so eviction alone
             # would let idle connections keep the last ones forever.  etcd's peer port closes them too.
-            report_to_port(inner, factory.idle_connections, closes_when_idle=True)
+            report_to_port(inner, PortConnections(factory.idle_connections, closes_when_idle=True))
             enable_tcp_keepalive(self.transport)  # the peer protocols have timeouts of their own
         else:
             self.log_rejection(

@@ -28,8 +28,8 @@ from twistedetcd.protocols.connection import GRPCProtocol
 from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
-from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
-from twistedetcd.protocols.http1.site import report_to_port
+from twistedetcd.protocols.http1.channel import report_to_port
+from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections, PortConnections
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
@@ -47,9 +47,8 @@ __all__ = [
     "OptionalTLSFactory",
 ]
 
-PROTOCOL_DETECTION_SECONDS = (
-    10.0  # timeout for a TLS handshake, and for the rest of an incomplete HTTP/2 preface
-)
+PROTOCOL_DETECTION_SECONDS = 10.0
+"""The timeout for a TLS handshake, and for the rest of an incomplete HTTP/2 preface."""
 TLS_HANDSHAKE_BYTE = b"\x16"  # the first byte of a TLS ClientHello record
 TLS_ON_PLAINTEXT_RESPONSE = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
 
@@ -64,7 +63,6 @@ class ClientPortProtocol(Protocol):
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._port_factory = factory
-        self._peer_address: IAddress | None = None
         self._sniffed_bytes = b""
         self._holds_connection_slot = True
         self._inner_protocol: IProtocol | None = None
@@ -115,7 +113,8 @@ class ClientPortProtocol(Protocol):
                 return
             inner = self._port_factory.http.buildProtocol(self.transport.getPeer())
             assert inner is not None, "the HTTP factory builds a protocol for every address"
-            report_to_port(inner, self._port_factory.idle_connections, self._port_factory.blocked_connections)
+            factory = self._port_factory
+            report_to_port(inner, PortConnections(factory.idle_connections, factory.blocked_connections))
             self._delegate_to_protocol(inner)
 
     def _delegate_to_protocol(self, inner: IProtocol) -> None:

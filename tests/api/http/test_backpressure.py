@@ -10,7 +10,7 @@ from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
 from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
 from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
-from twistedetcd.protocols.http1.site import PIPELINED_BYTES_MAX
+from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
 

@@ -163,7 +163,7 @@ class HeaderCacheTests(GatewayCase):
             cuts = [0, *sorted(rng.sample(range(1, len(sent)), rng.randrange(3))), len(sent)]
             pieces = [sent[start:end] for start, end in pairwise(cuts)]
             with mock.patch(
-                "twistedetcd.protocols.http1.site.CachedHeadersRequest", wraps=CachedHeadersRequest
+                "twistedetcd.protocols.http1.channel.CachedHeadersRequest", wraps=CachedHeadersRequest
             ) as cached:
                 got = self.exchange(pieces)
             hits += cached.call_count

@@ -1,10 +1,9 @@
 """The life of a write: every cell of the table in `writes`, and the rules behind the cells."""
 
-import re
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import TIMEOUT_SECONDS, Client, idle_requests
+from tests.state_table import read_state_table
 from twistedetcd.apply.request import LEASE_REVOKE, PUT, Request
 from twistedetcd.errors import LeaderFailedError, NotPrimaryError, StoppedError, TimeoutError
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest, PutRequest
@@ -82,20 +81,7 @@ class WritesCase(SynchronousTestCase):
         self.assertEqual((error.code, error.message), client.outcome)
 
 
-def read_table():
-    """Return the cells of the table in the module's docstring, by state and event, without their numbers."""
-    lines = module.__doc__.splitlines()
-    top, _, bottom = (number for number, line in enumerate(lines) if line.startswith("====="))
-    columns = [slice(*match.span()) for match in re.finditer("=+", lines[top])]
-    (_, *events), _, *rows = ([line[one].strip() for one in columns] for line in lines[top + 1 : bottom])
-    return {
-        (WriteState[state], event): cell.split()[0]
-        for state, *cells in rows
-        for event, cell in zip(events, cells, strict=True)
-    }
-
-
-TABLE = read_table()
+TABLE = read_state_table(module, WriteState)
 BEFORE_RAFT = WriteState.WAITING, WriteState.QUEUED, WriteState.HELD
 ERRORS = {"cancellation": cancellation_error(), "deadline": TimeoutError, "stop": StoppedError}
 

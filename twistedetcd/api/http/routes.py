@@ -25,8 +25,9 @@ from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
 from twistedetcd.api.security.identity import Tokens
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.counting import CallCounters
-from twistedetcd.protocols.http1.site import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
-from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
+from twistedetcd.protocols.http1.request import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
+from twistedetcd.protocols.http1.request import RequestBodyPolicy
+from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.server.auto.messages import Responder
 from twistedetcd.server.member import EtcdServer
 

@@ -1,15 +1,14 @@
 """
 The HTTP/1.1 connections that a port may close at its limits: idle ones, and those with unread responses.
 
-On a client port, no timer closes either kind.  HTTP/1.1 cannot announce that a connection is about to close,
-so a request that is on its way at that moment fails, and its client cannot tell that it was not applied.
-With a timer, that happens regularly to a client that calls at the timer's interval.
+The table in `twistedetcd.protocols.http1.lifecycle` says which connection is in which set.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
@@ -36,6 +35,13 @@ class Connection(Protocol):
         """Close the connection after its buffered output."""
 
 
+class ServedConnection(Connection, Protocol):
+    """A connection that is known to use HTTP/1.1."""
+
+    def abortConnection(self) -> None:
+        """Reset the connection."""
+
+
 class IdleConnections:
     """
     The connections of a port that have no request in progress, in the order in which they became idle.
@@ -60,8 +66,9 @@ class IdleConnections:
         self._connections.pop(connection, None)
 
     def add_response(self, connection: Connection) -> None:
-        """Record that a connection's transport has the whole of a response."""
-        self._responded_at[connection] = self._now()
+        """Record that a connection's transport has all of its output, unless that is known already."""
+        if connection not in self._responded_at:
+            self._responded_at[connection] = self._now()
 
     def discard_response(self, connection: Connection) -> None:
         """Record that a connection has begun its next request, or is closed."""
@@ -109,24 +116,23 @@ class BlockedConnections:
     def __init__(self, on_blocked: Callable[[], None], counters: CallCounters) -> None:
         self._on_blocked = on_blocked
         self._counters = counters
-        self._backlogs: dict[Connection, ConnectionBacklog] = {}
+        self._backlogs: dict[ServedConnection, ConnectionBacklog] = {}
         self._next_stall_check_at = 0.0
 
     def __len__(self) -> int:
         return len(self._backlogs)
 
-    def add(self, connection: Connection) -> None:
+    def add(self, connection: ServedConnection) -> None:
         """Record that a connection's send buffer is full."""
         if connection not in self._backlogs:
             self._backlogs[connection] = ConnectionBacklog(partial(self._end, connection))
             self._on_blocked()
 
-    def _end(self, connection: Connection) -> None:
+    def _end(self, connection: ServedConnection) -> None:
         self._counters.record_refusal("stalled_streams")
-        # After an orderly close, a truncated response without a length would look complete.
-        connection.transport.abortConnection()
+        connection.abortConnection()
 
-    def discard(self, connection: Connection) -> None:
+    def discard(self, connection: ServedConnection) -> None:
         """Record that a connection has sent its buffer, or is closed."""
         self._backlogs.pop(connection, None)
 
@@ -138,3 +144,19 @@ class BlockedConnections:
         for connection, backlog in self._backlogs.items():
             backlog.update(*measure_send_buffer(connection.transport), is_stall_check)
         return list(self._backlogs.values())
+
+
+@dataclass(frozen=True, slots=True)
+class PortConnections:
+    """
+    The sets in which a port tracks its HTTP/1.1 connections.
+
+    Attributes:
+        idle: Those that it may evict.
+        blocked: Those with unread responses, if it limits their memory.
+        closes_when_idle: Whether the timeout for a stalled request also applies between requests.
+    """
+
+    idle: IdleConnections
+    blocked: BlockedConnections | None = None
+    closes_when_idle: bool = False

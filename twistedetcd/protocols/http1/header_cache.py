@@ -56,8 +56,11 @@ class Connection(Protocol):
     def getPeer(self) -> object:
         """Return the client's address."""
 
+    def on_call_received(self) -> None:
+        """Record that the request's body is complete."""
+
     def send_response(self, response: bytes, rest: bytes) -> None:
-        """Send a response; ``trailing_data`` is the input that followed its request."""
+        """Send a response; ``rest`` is the input that followed its request."""
 
 
 class CachedHeadersRequest:
@@ -90,6 +93,7 @@ class CachedHeadersRequest:
         if not self.received and len(rest) >= length:
             self.received = True
             self.trailing_data = rest[length:]
+            self._http_channel.on_call_received()
             self._cache_entry.request_handler(self, rest[:length])
 
     def getClientAddress(self) -> object:

@@ -21,7 +21,8 @@ from twistedetcd.peers.outages import NO_DATA_REASON
 from twistedetcd.peers.port import PeerPortFactory
 from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
 from twistedetcd.protocols.http1.client import HTTPRequestError
-from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
+from twistedetcd.protocols.http1.request import RequestBodyPolicy
+from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
 from twistedetcd.startup.joining import create_peer_http_client
 from twistedetcd.startup.waiting import WaitingResponder
