@@ -15,10 +15,10 @@ from zope.interface import implementer
 from twistedetcd.protocols.http1.connections import PortConnections
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
-    HEADERS_TERMINATOR,
     CachedHeadersRequest,
     HeaderCacheEntry,
 )
+from twistedetcd.protocols.http1.headers import find_header_block, has_token
 from twistedetcd.protocols.http1.lifecycle import Lifecycle, State
 from twistedetcd.protocols.http1.request import BodyKind, encode_rejection
 from twistedetcd.protocols.writing import can_write_now, write_now
@@ -28,16 +28,6 @@ HEADER_BYTES_MAX = 16 * 1024
 """The request line and the headers together.  It fits a JWT and cookies, and bounds the header cache."""
 HEADERS_MAX = 500
 """The number of header fields, each of which costs far more memory and time than its bytes."""
-
-
-def _convert_lf_to_crlf(data: bytes) -> bytes:
-    """Convert complete request headers from LF line endings, as shell scripts send them, to CRLF."""
-    header_block, is_whole, body = data.partition(b"\n\n")
-    return (
-        header_block.replace(b"\n", b"\r\n") + HEADERS_TERMINATOR + body
-        if is_whole and b"\r" not in header_block
-        else data
-    )
 
 
 @implementer(IHalfCloseableProtocol)
@@ -50,6 +40,8 @@ class Channel(HTTPChannel):
         has_request_begun: True from the first byte of a request to the end of its response.
     """
 
+    # Shell scripts end some or all lines with LF alone, which RFC 9112, 2.2 lets a server accept.
+    delimiter = b"\n"
     MAX_LENGTH = totalHeadersSize = HEADER_BYTES_MAX
     maxHeaders = HEADERS_MAX
 
@@ -88,13 +80,11 @@ class Channel(HTTPChannel):
         if not self.has_request_begun and data.lstrip(b"\r\n"):
             self.has_request_begun = True
         if self._fast_path_request is None and not self._bytes_fed_to_parser:
-            data = _convert_lf_to_crlf(data)
-            end = data.find(HEADERS_TERMINATOR) + len(HEADERS_TERMINATOR)
-            self._request_header_block = data[:end] if end >= len(HEADERS_TERMINATOR) else b""
+            self._request_header_block = find_header_block(data)
             entry = self.site.header_cache.find(self._request_header_block, self._uses_tls)
             if entry is not None:
                 self._fast_path_request = CachedHeadersRequest(entry, self)
-                data = data[end:]
+                data = data[len(self._request_header_block) :]
         if self._fast_path_request is None:
             self._bytes_fed_to_parser += len(data)
             super().dataReceived(data)
@@ -105,6 +95,7 @@ class Channel(HTTPChannel):
         """Record the request line, which Twisted only exposes after the body."""
         if self.lifecycle.is_ending:
             return
+        line = line.removesuffix(b"\r")
         if not self.requests:  # pipelined requests are parsed one at a time
             self.request_line = line.split()
         self._header_bytes += len(line)
@@ -121,6 +112,10 @@ class Channel(HTTPChannel):
             self.lifecycle.on_rejection()
 
     def checkPersistence(self, request: Any, version: bytes) -> bool:
+        # Twisted reads only the first such header, and splits it at spaces.
+        if version == b"HTTP/1.1" and has_token(request, b"Connection", b"close"):
+            request.setHeader(b"Connection", b"close")
+            return False
         return not self.lifecycle.is_last_request and bool(super().checkPersistence(request, version))
 
     def allHeadersReceived(self) -> None:

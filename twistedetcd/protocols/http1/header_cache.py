@@ -14,7 +14,6 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.web.http import RESPONSES, datetimeToString
 
-HEADERS_TERMINATOR = b"\r\n\r\n"
 HEADER_CACHE_ENTRIES_MAX = 1000
 """The number of entries at which the cache is cleared."""
 FAST_PATH_BODY_BYTES_MAX = 64 * 1024

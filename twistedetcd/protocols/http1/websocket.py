@@ -13,17 +13,12 @@ from wsproto.frame_protocol import CloseReason
 from wsproto.handshake import H11Handshake
 from wsproto.utilities import RemoteProtocolError
 
+from twistedetcd.protocols.http1.headers import has_token
+
 
 def is_websocket_upgrade(request: Any) -> bool:
     """Return whether a request asks for a WebSocket upgrade."""
-    return _header_has_token(request, b"Connection", b"upgrade") and _header_has_token(
-        request, b"Upgrade", b"websocket"
-    )
-
-
-def _header_has_token(request: Any, name: bytes, token: bytes) -> bool:
-    lists = request.requestHeaders.getRawHeaders(name, ())
-    return any(token == value.strip().lower() for values in lists for value in values.split(b","))
+    return has_token(request, b"Connection", b"upgrade") and has_token(request, b"Upgrade", b"websocket")
 
 
 class WebSocketHandshakeError(Exception):
