@@ -179,7 +179,7 @@ class ClientPortFactory(Factory):
     Attributes:
         open_connections: The number of open connections of either protocol.
         connections_made: The total number of gRPC connections accepted.
-        idle_connections: The HTTP/1.1 connections between requests, and those that have sent nothing yet.
+        idle_connections: The HTTP/1.1 connections that may be evicted, and those that have sent nothing yet.
         blocked_connections: The HTTP/1.1 connections with unread responses.
     """
 

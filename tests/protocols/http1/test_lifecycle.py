@@ -21,6 +21,7 @@ REQUESTS = {
     State.RECEIVING: CALL[:-1],
     State.SERVING_API: CALL,
     State.SERVING_HTTP: PROBE,
+    State.HALF_CLOSED: PROBE,
     State.STREAMING: STREAM,
     State.LINGERING: OVERSIZED,
 }
@@ -44,6 +45,9 @@ class TableTests(PortCase):
             client = self.call(self.connect())
         else:
             client = self.send(self.connect(), REQUESTS[state])
+        if state is State.HALF_CLOSED:
+            self.half_close(client)
+            self.run_reactor()
         self.assertIs(state, client.lifecycle.state)
         return client
 
@@ -153,6 +157,22 @@ class RuleTests(PortCase):
         client = self.send(self.connect(), CALL)
         self.send(client, bytes(10 * PIPELINED_BYTES_MAX))
         self.assertGreaterEqual(len(client.socket.input), 8 * PIPELINED_BYTES_MAX)
+
+    def test_half_closed_connection_is_not_evicted_while_it_has_unsent_output(self):
+        self.port.connections_max = 1
+        client = self.send(self.connect(), PROBE)
+        client.socket.is_input_closed, client.socket.send_window = True, 0
+        self.application.requests[0].write(b"the beginning")
+        self.run_reactor()
+        self.assertIsNone(self.factory.buildProtocol(None))
+
+    def test_application_learns_that_a_half_closed_connection_was_evicted(self):
+        self.port.connections_max = 1
+        self.send(self.connect(), PROBE).socket.is_input_closed = True
+        self.run_reactor()
+        finished = self.application.requests.pop().notifyFinish()
+        self.call(self.connect())
+        self.failureResultOf(finished)
 
     def test_connection_closes_like_an_idle_one_until_the_first_line_is_complete(self):
         half_closed, drained = [self.send(self.connect(), CALL[:10]) for _ in range(2)]

@@ -44,7 +44,9 @@ class ServedConnection(Connection, Protocol):
 
 class IdleConnections:
     """
-    The connections of a port that have no request in progress, in the order in which they became idle.
+    The connections of a port that it may evict, in the order in which they became idle.
+
+    They have no request in progress, or one whose client has probably left.
 
     Args:
         now: Returns the monotonic time.

@@ -3,9 +3,11 @@ The life of an HTTP/1.1 connection: when it is read, timed, evicted and closed.
 
 A connection is in one of these states, and only `Lifecycle` moves it to another::
 
-    IDLE <--> RECEIVING --+--> SERVING_API ---+--> IDLE, RECEIVING or BLOCKED
-      ^           ^       +--> SERVING_HTTP --+
-      +- BLOCKED -+       +--> STREAMING
+    IDLE, RECEIVING --+--> SERVING_API ----+--> IDLE, RECEIVING
+    or BLOCKED        +--> SERVING_HTTP ---+    or BLOCKED
+                      |        |
+                      |        +--> HALF_CLOSED
+                      +--> STREAMING
 
     any state --> LINGERING or CLOSING --> CLOSED
 
@@ -14,6 +16,7 @@ A connection is in one of these states, and only `Lifecycle` moves it to another
 - ``BLOCKED``: It would be in one of those two states, but its send buffer is full.
 - ``SERVING_API``: A whole API call has arrived, and its response has not ended.
 - ``SERVING_HTTP``: The same for any other request, such as a health check.
+- ``HALF_CLOSED``: Such a request is still being served, but its client has closed its side.
 - ``STREAMING``: A chunked stream or a WebSocket is served while it arrives. It is the last request.
 - ``LINGERING``: A request was rejected for its size, and the client may still be sending it.
 - ``CLOSING``: The transport sends what it has buffered, and then closes.
@@ -21,18 +24,19 @@ A connection is in one of these states, and only `Lifecycle` moves it to another
 Besides the progress of its requests, these events move it, for the reason with that number. A half-close is
 the end of the client's input. A drain begins a graceful stop.
 
-============ =========== =========== ========= ============ =========== ===========
-State        input       stall timer full port memory limit half-close  drain
-============ =========== =========== ========= ============ =========== ===========
-IDLE         parsed 1    stays 5     closed 7  stays 10     closed 11   closed 14
-RECEIVING    parsed 1    closed 6    stays 8   stays 10     reset 12    finishes 15
-BLOCKED      unread 2    stays 5     reset 9   reset 10     unread 2    CLOSING 14
-SERVING_API  queued 3    stays 5     stays 8   reset 10     reset 12    finishes 15
-SERVING_HTTP queued 3    stays 5     stays 8   reset 10     finishes 13 finishes 15
-STREAMING    parsed 1    stays 5     stays 8   reset 10     reset 12    finishes 15
-LINGERING    discarded 4 closed 4    stays 4   stays 10     closed 4    closed 14
-CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2    stays 14
-============ =========== =========== ========= ============ =========== ===========
+============ =========== =========== ========= ============ ============== ===========
+State        input       stall timer full port memory limit half-close     drain
+============ =========== =========== ========= ============ ============== ===========
+IDLE         parsed 1    stays 5     closed 7  stays 10     closed 11      closed 14
+RECEIVING    parsed 1    closed 6    stays 8   stays 10     reset 12       finishes 15
+BLOCKED      unread 2    stays 5     reset 9   reset 10     unread 2       CLOSING 14
+SERVING_API  queued 3    stays 5     stays 8   reset 10     reset 12       finishes 15
+SERVING_HTTP queued 3    stays 5     stays 8   reset 10     HALF_CLOSED 13 finishes 15
+HALF_CLOSED  unread 13   stays 5     closed 13 reset 10     finishes 13    finishes 15
+STREAMING    parsed 1    stays 5     stays 8   reset 10     reset 12       finishes 15
+LINGERING    discarded 4 closed 4    stays 4   stays 10     closed 4       closed 14
+CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays 14
+============ =========== =========== ========= ============ ============== ===========
 
 1. Requests are parsed one at a time, and one per reactor turn, so that other connections get their share.
    A stream is not read while its send buffer is full, or while its application is behind.
@@ -56,7 +60,9 @@ CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2    stays 14
     in every state.
 12. As in etcd, an API call is cancelled, so that a lock that it was waiting for goes to another client. The
     client may never read the buffered output. Until a request's first line is complete, rule 11 applies.
-13. Probes such as ``nc`` close their side after the request. The connection closes after the response.
+13. Probes such as ``nc`` close their side after the request, so it gets its response. But a probe that has
+    timed out looks the same. Without a quorum, those would fill the port and shut out the liveness probe, so
+    a full port evicts them like idle connections.
 14. Buffered output is sent first. The port's owner resets what is still open after a request timeout.
 15. A request whose first line has arrived gets its response, with ``Connection: close``, also if the
     connection is blocked meanwhile. Pipelined requests are not started.
@@ -89,6 +95,7 @@ class State(Enum):
     BLOCKED = auto()
     SERVING_API = auto()
     SERVING_HTTP = auto()
+    HALF_CLOSED = auto()
     STREAMING = auto()
     LINGERING = auto()
     CLOSING = auto()
@@ -96,10 +103,10 @@ class State(Enum):
 
 
 _AWAITING_REQUEST = State.IDLE, State.RECEIVING, State.BLOCKED
-_SERVING = State.SERVING_API, State.SERVING_HTTP
+_SERVING = State.SERVING_API, State.SERVING_HTTP, State.HALF_CLOSED
 _ENDING = State.LINGERING, State.CLOSING, State.CLOSED
-_EVICTABLE = (State.IDLE,)
-"""The states of rule 7."""
+_EVICTABLE = State.IDLE, State.HALF_CLOSED
+"""The states of rules 7 and 13."""
 _ONLY_SENDING = State.IDLE, State.BLOCKED, State.LINGERING, State.CLOSING
 """The states of rule 9, in which nothing remains to be done but to send what is buffered."""
 
@@ -256,8 +263,9 @@ class Lifecycle:
         """Handle the end of the client's input."""
         if self.is_ending or self._parser.request is None:
             self.loseConnection()
-        elif self.state is State.SERVING_HTTP:
+        elif self.state in (State.SERVING_HTTP, State.HALF_CLOSED):
             self.is_last_request = True
+            self._enter(State.HALF_CLOSED)
         else:
             self.abortConnection()
 
