@@ -65,11 +65,17 @@ class PingStrikesTests(SynchronousTestCase):
             self.ping(start, sent_since_ping=True)
             self.ping(start + 1, start + 2)
 
-    def test_minimum_ping_interval_is_two_hours_without_calls(self) -> None:
-        self.ping(0, 10, 20, has_calls=False)
-        self.assert_too_many_pings(30, has_calls=False)
-        self.setUp()
-        self.ping(*(number * IDLE_PING_INTERVAL_SECONDS_MIN for number in range(9)), has_calls=False)
+    def test_minimum_ping_interval_is_the_same_without_calls(self) -> None:
+        self.ping(*range(0, 1000, 5), has_calls=False)
+        self.ping(1000, 1001, 1002, has_calls=False)
+        self.assert_too_many_pings(1003, has_calls=False)
+
+    def test_ping_every_two_hours_without_calls_is_allowed_under_any_minimum(self) -> None:
+        self.pings = PingStrikes(10 * IDLE_PING_INTERVAL_SECONDS_MIN)
+        times = [number * IDLE_PING_INTERVAL_SECONDS_MIN for number in range(9)]
+        self.ping(*times[:-3], has_calls=False)
+        self.ping(*times[-3:-1])
+        self.assert_too_many_pings(times[-1])
 
 
 class LifetimeTests(SynchronousTestCase):

@@ -1,7 +1,8 @@
 """
 Connection keepalive: ping rate enforcement, outgoing pings, and limits on age and idle time.
 
-The rules match grpc-go's (gRFCs A8 and A9), which clients expect.  Callers pass the time in seconds.
+The rules match grpc-go's (gRFCs A8 and A9), which clients expect, except that a client without calls may ping
+as often as one with calls.  Many clients ping an idle connection.  Callers pass the time in seconds.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 __all__ = ["PING_STRIKES_MAX", "ConnectionLifetime", "KeepaliveAction", "KeepalivePolicy", "PingStrikes"]
 
 PING_STRIKES_MAX = 2  # early pings tolerated before the connection is closed
-IDLE_PING_INTERVAL_SECONDS_MIN = 7200.0  # minimum client ping interval without active calls
+IDLE_PING_INTERVAL_SECONDS_MIN = 7200.0
+"""Without calls, a client may always ping this often, as grpc-go allows, whatever the policy says."""
 PING_INTERVAL_SECONDS_MIN = 1.0  # lower bound on the policy's ping interval
 TOO_MANY_PINGS_REASON = "too_many_pings"  # gRPC clients reduce their ping rate on this GOAWAY reason
 PING_FLOOD_LIMIT = FloodRateLimit("pings", 1000, 100)  # as for other frames that do no work; CVE-2019-9512
@@ -29,7 +31,7 @@ class KeepalivePolicy:
     The keepalive settings of a connection.
 
     Attributes:
-        ping_min_seconds: Minimum ping interval allowed for a client with active calls.
+        ping_min_seconds: Minimum ping interval allowed for a client; without calls, at most two hours.
         interval_seconds: Time without incoming data before a ping is sent.
         timeout_seconds: Time to wait for data after that ping before closing the connection.
         idle_seconds: Time without calls before the connection is drained.
@@ -63,7 +65,7 @@ class PingStrikes:
         Replace the minimum interval with a rate limit that no keepalive reaches.
 
         This is for a TLS port that also serves HTTP.  etcd serves such a port with Go's HTTP server, which
-        has no minimum interval, and clients such as jetcd rely on that by pinging without open calls.
+        has no minimum interval, so its clients may have been configured to ping more often.
         """
         self._flood_buckets = TokenBuckets()
 
@@ -86,7 +88,9 @@ class PingStrikes:
         if self._flood_buckets is not None:
             self._flood_buckets.spend_tokens(PING_FLOOD_LIMIT, now)
             return
-        interval_min = self._min_ping_interval_seconds if has_calls else IDLE_PING_INTERVAL_SECONDS_MIN
+        interval_min = self._min_ping_interval_seconds
+        if not has_calls:
+            interval_min = min(interval_min, IDLE_PING_INTERVAL_SECONDS_MIN)
         if last is not None and now - last < interval_min:
             self._early_ping_count += 1
             if self._early_ping_count > PING_STRIKES_MAX:
