@@ -24,14 +24,14 @@ def close_underlying_socket(transport: Any) -> None:
 
     A TLS port would wait for the client to close its side, which an idle client does not do.
     """
-    tcp_transport = _underlying_tcp_transport(transport)
+    tcp_transport = underlying_tcp_transport(transport)
     if tcp_transport is not None and transport.disconnecting and can_write_now(tcp_transport):
         tcp_transport.loseConnection()
 
 
 def close_socket_now(transport: Any) -> None:
     """Flush the TCP socket underlying a disconnecting transport, and free it at once if nothing is left."""
-    tcp_transport = _underlying_tcp_transport(transport)
+    tcp_transport = underlying_tcp_transport(transport)
     if tcp_transport is not None and tcp_transport.connected:
         tcp_transport.doWrite()
         if is_write_buffer_empty(tcp_transport):
@@ -40,13 +40,13 @@ def close_socket_now(transport: Any) -> None:
 
 def reset_socket_now(transport: Any) -> None:
     """Reset the TCP connection underlying a transport; ``abortConnection`` would free it only later."""
-    if (tcp_transport := _underlying_tcp_transport(transport)) is not None:
+    if (tcp_transport := underlying_tcp_transport(transport)) is not None:
         tcp_transport.connectionLost(Failure(ConnectionAborted()))
 
 
 def has_pending_io(transport: Any) -> bool:
     """Return whether the TCP connection underlying a transport has unsent output or unread input."""
-    tcp_transport = _underlying_tcp_transport(transport)
+    tcp_transport = underlying_tcp_transport(transport)
     if tcp_transport is None:
         return False
     try:
@@ -57,17 +57,18 @@ def has_pending_io(transport: Any) -> bool:
 
 def measure_send_buffer(transport: Any) -> tuple[int, int]:
     """Return the bytes that the TCP connection underlying a transport buffers, and how many are sent."""
-    return get_write_buffer_progress(_underlying_tcp_transport(transport))
+    return get_write_buffer_progress(underlying_tcp_transport(transport))
 
 
 def set_socket_read_bytes(transport: Any, size: int) -> None:
     """Set how much the TCP connection underlying a transport, if any, reads per reactor iteration."""
-    tcp_transport = _underlying_tcp_transport(transport)
+    tcp_transport = underlying_tcp_transport(transport)
     if tcp_transport is not None:
         tcp_transport.bufferSize = size
 
 
-def _underlying_tcp_transport(transport: Any) -> Any:
+def underlying_tcp_transport(transport: Any) -> Any:
+    """Return the TCP or Unix transport below any wrappers, or ``None`` if there is none."""
     while not isinstance(transport, Connection) and hasattr(transport, "transport"):  # such as TLS
         transport = transport.transport
     return transport if isinstance(transport, Connection) else None

@@ -22,12 +22,14 @@ from twisted.web.server import NOT_DONE_YET
 from tests.protocols.tls.support import TLSCase
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.http1 import connections
 from twistedetcd.protocols.http1.request import RequestBodyPolicy
 from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.protocols.http1.websocket import WebSocket, is_websocket_upgrade
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.protocols.turn import Turn
+from twistedetcd.protocols.writing import underlying_tcp_transport
 from twistedetcd.startup.clientports import _wrap_with_connection_tracking
 
 HOUR_SECONDS = 3600
@@ -51,6 +53,7 @@ class FakeSocket:
     def __init__(self) -> None:
         self.input, self.output = bytearray(), bytearray()
         self.send_window = 1 << 40
+        self.undelivered_bytes = 0
         self.is_closed = self.is_output_closed = self.is_input_closed = self.was_reset = False
 
     def recv(self, size: int, flags: int = 0) -> bytes:
@@ -83,6 +86,10 @@ class FakeSocket:
 
     def fileno(self) -> int:
         return 0
+
+
+def count_undelivered_bytes(transport: Any) -> int:
+    return underlying_tcp_transport(transport).getHandle().undelivered_bytes
 
 
 class Client:
@@ -159,6 +166,7 @@ class PortCase(TLSCase):
         super().setUp()
         self.reactor, self.application = MemoryReactorClock(), Application()
         self.refusals: list[str] = []
+        self.patch(connections, "count_undelivered_bytes", count_undelivered_bytes)
         policy = RequestBodyPolicy(
             (b"/call", b"/stream"), BODY_BYTES_MAX, lambda path: path == b"/stream", "--limit"
         )

@@ -212,6 +212,16 @@ class ClientPortTests(PortCase):
         for client in clients:
             self.finish_download(client)
 
+    def test_response_that_is_being_read_from_the_kernels_buffer_has_not_stalled(self) -> None:
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", 1)
+        clients = [self.start_download(), self.start_download()]
+        for undelivered_bytes in range(10_000, 0, -1000):
+            for client in clients:
+                client.socket.undelivered_bytes = undelivered_bytes
+            self.wait(STALL_SECONDS - 1)
+        for client in clients:
+            self.finish_download(client)
+
     def test_response_that_trickles_for_over_a_minute_is_ended_only_beyond_the_limit_on_memory(self) -> None:
         def trickle(seconds: float) -> None:
             for _ in range(int(seconds)):

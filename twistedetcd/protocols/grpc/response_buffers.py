@@ -86,7 +86,7 @@ class ConnectionBacklog:
         )
 
     def update(self, held_bytes: int, sent_bytes: int, is_stall_check: bool) -> None:
-        """Record the size of the send buffer, and how much of it is sent."""
+        """Record the size of the send buffer, and a count that changes whenever its client reads."""
         self._checks += is_stall_check
         if sent_bytes != self._sent_bytes:
             self.stalled_checks = 0

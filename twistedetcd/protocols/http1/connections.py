@@ -18,6 +18,7 @@ from twistedetcd.protocols.grpc.response_buffers import (
     UNSENT_RESPONSE_SECONDS,
     ConnectionBacklog,
 )
+from twistedetcd.protocols.kernel import count_undelivered_bytes
 from twistedetcd.protocols.writing import (
     close_socket_now,
     has_pending_io,
@@ -144,7 +145,10 @@ class BlockedConnections:
         if is_stall_check:
             self._next_stall_check_at = now + STALL_CHECK_SECONDS
         for connection, backlog in self._backlogs.items():
-            backlog.update(*measure_send_buffer(connection.transport), is_stall_check)
+            held_bytes, sent_bytes = measure_send_buffer(connection.transport)
+            # Linux asks for more only when a third of its own buffer is free, which may be megabytes.
+            delivered_bytes = sent_bytes - count_undelivered_bytes(connection.transport)
+            backlog.update(held_bytes, delivered_bytes, is_stall_check)
         return list(self._backlogs.values())
 
 
