@@ -1,6 +1,9 @@
 """What the kernel says about real sockets."""
 
 import contextlib
+import gc
+import os
+import resource
 import socket
 import sys
 
@@ -9,7 +12,7 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.testing import MemoryReactor, StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.protocols.kernel import count_undelivered_bytes
+from twistedetcd.protocols.kernel import count_free_descriptors, count_undelivered_bytes
 
 
 class SocketCase(SynchronousTestCase):
@@ -36,3 +39,31 @@ class UndeliveredBytesTests(SocketCase):
 
     def test_transport_without_a_socket_has_none(self):
         self.assertEqual(0, count_undelivered_bytes(StringTransport()))
+
+
+class FreeDescriptorTests(SocketCase):
+    def open_until_none_is_left(self):
+        """Lower the limit, and return the descriptors that fit below it."""
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(limits[0], self.server.fileno() + 50), limits[1]))
+        gc.collect()  # A collection during the test could close the files of earlier tests.
+        opened = []
+        self.addCleanup(lambda: [os.close(descriptor) for descriptor in opened])
+        with contextlib.suppress(OSError):
+            while True:
+                opened.append(os.dup(self.server.fileno()))
+        return opened
+
+    def test_free_descriptors_are_counted_wherever_their_numbers_lie(self):
+        opened = self.open_until_none_is_left()
+        self.assertEqual(0, count_free_descriptors(self.transport, 10))
+        for free, position in enumerate((0, 5, -2, -1), start=1):
+            os.close(opened.pop(position))
+            self.assertEqual(free, count_free_descriptors(self.transport, 10))
+
+    def test_counting_stops_at_enough(self):
+        self.assertEqual(10, count_free_descriptors(self.transport, 10))
+
+    def test_transport_without_a_socket_has_enough(self):
+        self.assertEqual(10, count_free_descriptors(StringTransport(), 10))

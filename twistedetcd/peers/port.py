@@ -94,8 +94,8 @@ class PeerPortProtocol(TwistedProtocol):
             return
         elif data[0] != _TLS_HANDSHAKE_BYTE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
-            # This port's limit exceeds the file descriptors that a full client port leaves, so eviction alone
-            # would let idle connections keep the last ones forever.  etcd's peer port closes them too.
+            # As on etcd's peer port.  Only peers and tools call here, and a full client port leaves few
+            # file descriptors.
             report_to_port(inner, PortConnections(factory.idle_connections, closes_when_idle=True))
             enable_tcp_keepalive(self.transport)  # the peer protocols have timeouts of their own
         else:
@@ -156,11 +156,12 @@ class PeerPortFactory(Factory):
         self.http = http
         self.rafthttp: PeerPortOwner | None = None
         self.connections: dict[PeerPortProtocol, None] = {}
-        self.idle_connections = IdleConnections(clock.seconds)
+        self.idle_connections = IdleConnections(clock)
         self._log_limiter = log_limiter
         self._close_waiters: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
+        self.idle_connections.free_descriptors()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
             self.idle_connections.evict_oldest()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:

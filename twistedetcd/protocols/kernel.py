@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import sys
 from typing import Any
 
@@ -23,3 +25,31 @@ def count_undelivered_bytes(transport: Any) -> int:
     except OSError:  # an emulator or a sandbox may lack it
         return 0
     return int.from_bytes(count, sys.byteorder)
+
+
+def count_free_descriptors(transport: Any, enough: int) -> int:
+    """
+    Return how many more file descriptors the process may open, but at most ``enough``, also if unknown.
+
+    The kernel finds each free number, so the cost does not grow with the number of open files, and no
+    ``/proc`` is needed.  Only one descriptor is held at a time, because other threads may need the rest.
+
+    Args:
+        transport: An open transport.  Closing a copy of its socket has no effect, whereas closing a copy of
+            a file would release the process's record locks on it.
+        enough: Where to stop counting.
+    """
+    tcp_transport = underlying_tcp_transport(transport)
+    if tcp_transport is None or sys.platform == "win32":
+        return enough
+    lowest = 0
+    for count in range(enough):
+        try:
+            copy = fcntl.fcntl(tcp_transport.fileno(), fcntl.F_DUPFD_CLOEXEC, lowest)
+        except OSError as error:
+            # EINVAL says that `lowest` has reached the limit.
+            is_exhausted = error.errno == errno.EMFILE or (error.errno == errno.EINVAL and lowest > 0)
+            return count if is_exhausted else enough
+        os.close(copy)
+        lowest = copy + 1
+    return enough

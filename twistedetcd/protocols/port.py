@@ -137,7 +137,7 @@ class ClientPortProtocol(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._release_connection_slot()
         self._stop_protocol_detection()
-        self._port_factory.idle_connections.discard(self)
+        self._port_factory.idle_connections.remove(self)
         if self._inner_protocol is not None:
             self._inner_protocol.connectionLost(reason)
         self._port_factory.stop_timeout_checks_if_unused()
@@ -172,7 +172,8 @@ class ClientPortFactory(Factory):
         max_concurrent_streams: The per-connection stream limit to advertise, if any.
         terms: Parses call metadata; see `twistedetcd.protocols.grpc.server.Connection`.
         connections_max: The connection limit.  A further connection evicts the one that has been idle
-            longest, other than HTTP/2, and is closed immediately if there is none.
+            longest, other than HTTP/2, and is closed immediately if there is none.  Idle connections are
+            also evicted when the process is short of file descriptors.
         keepalive: The keepalive and lifetime policy for gRPC connections.
         counters: Counts the gRPC calls.
 
@@ -217,7 +218,7 @@ class ClientPortFactory(Factory):
         self._is_listening = False
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
-        self.idle_connections = IdleConnections(clock.seconds)
+        self.idle_connections = IdleConnections(clock)
         self.blocked_connections = BlockedConnections(self._resume_paused_timeout_checks, self.counters)
         self._timeout_check_timer = Timer(clock)
         self._are_timeout_checks_paused = False
@@ -231,6 +232,7 @@ class ClientPortFactory(Factory):
         self._limit_sharers.append(self)
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
+        self.idle_connections.free_descriptors()
         if self._is_full() and self.idle_connections.evict_oldest():
             self._warn_of_connection_limit("{max} connections are open; closing idle ones")
         if self._is_full():

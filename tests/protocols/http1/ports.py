@@ -166,7 +166,11 @@ class PortCase(TLSCase):
         super().setUp()
         self.reactor, self.application = MemoryReactorClock(), Application()
         self.refusals: list[str] = []
+        self.sockets: list[FakeSocket] = []
+        self.descriptors_left = 1000
+        """What the rest of the process leaves to the port's connections."""
         self.patch(connections, "count_undelivered_bytes", count_undelivered_bytes)
+        self.patch(connections, "count_free_descriptors", lambda _, enough: min(enough, self.count_free()))
         policy = RequestBodyPolicy(
             (b"/call", b"/stream"), BODY_BYTES_MAX, lambda path: path == b"/stream", "--limit"
         )
@@ -191,6 +195,9 @@ class PortCase(TLSCase):
             counters=counters,
         )
 
+    def count_free(self) -> int:
+        return self.descriptors_left - sum(not one.is_closed for one in self.sockets)
+
     def run_reactor(self) -> None:
         for _ in range(50):
             self.reactor.advance(0)
@@ -212,6 +219,7 @@ class PortCase(TLSCase):
         client = Client(self.uses_tls)
         listener: Any = tcp.Port(0, self.factory, reactor=self.reactor)
         fake: Any = client.socket
+        self.sockets.append(fake)
         fake.getsockname = lambda: ("10.0.0.2", 2)
         protocol.makeConnection(tcp.Server(fake, protocol, ("10.0.0.1", 1), listener, 0, self.reactor))
         for _ in range(2):  # for the TLS handshake

@@ -6,6 +6,8 @@ import itertools
 import json
 from typing import Any
 
+from twisted.trial.unittest import SynchronousTestCase
+
 from tests.logs import captured_logs
 from tests.protocols.http1.ports import (
     BODY_BYTES_MAX,
@@ -24,7 +26,9 @@ from twistedetcd.peers import port as peer_port
 from twistedetcd.protocols import linger
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.response_buffers import UNSENT_RESPONSE_SECONDS
+from twistedetcd.protocols.http1 import connections
 from twistedetcd.protocols.http1.channel import HEADER_BYTES_MAX, HEADERS_MAX
+from twistedetcd.protocols.http1.connections import DESCRIPTOR_CHECK_SECONDS, count_evictions
 from twistedetcd.protocols.http1.lifecycle import REQUEST_STALL_SECONDS
 from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.protocols.port import ClientPortFactory
@@ -289,6 +293,61 @@ class RejectionTests(PortCase):
         self.assertTrue(slow.socket.is_closed)
 
 
+class DescriptorPolicyTests(SynchronousTestCase):
+    def test_idle_connections_leave_the_minimum_or_half_of_the_descriptors(self) -> None:
+        for free, idle, evictions in (
+            (64, 1000, 0),
+            (63, 1000, 1),
+            (0, 1000, 64),
+            (10, 10, 0),
+            (9, 10, 1),
+            (0, 10, 5),
+            (0, 1, 1),
+            (0, 0, 0),
+        ):
+            self.assertEqual(evictions, count_evictions(free, idle), (free, idle))
+
+
+class DescriptorTests(PortCase):
+    """The port is below its own limit, but the process has other files open."""
+
+    FREE_MIN = 3
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.port.connections_max = None
+        self.patch(peer_port, "PEER_PORT_CONNECTIONS_MAX", 100)
+        self.patch(connections, "FREE_DESCRIPTORS_MIN", self.FREE_MIN)
+
+    def test_new_connections_evict_idle_ones_before_the_descriptors_run_out(self) -> None:
+        self.descriptors_left = 10
+        with captured_logs() as events:
+            clients = [self.call(self.connect()) for _ in range(20)]
+        # The newest connection is counted only at the next check.
+        kept = self.descriptors_left - self.FREE_MIN + 1
+        self.assertEqual(clients[-kept:], [client for client in clients if client.is_open])
+        self.assertEqual(1, len(list(events)))
+
+    def test_idle_connections_make_way_for_files_that_are_opened_later(self) -> None:
+        busy = self.send(self.connect(), STREAM)
+        clients = [self.call(self.connect()) for _ in range(10)]
+        self.descriptors_left = 1 + len(clients) + self.FREE_MIN
+        self.wait(10)
+        self.assertTrue(all(client.is_open for client in clients))
+        self.descriptors_left -= self.FREE_MIN
+        self.wait(DESCRIPTOR_CHECK_SECONDS)
+        self.assertEqual(clients[self.FREE_MIN :], [client for client in clients if client.is_open])
+        self.assertTrue(busy.is_open)
+
+    def test_client_that_never_reads_makes_way_after_a_minute(self) -> None:
+        client = self.start_download()
+        self.descriptors_left = 1
+        self.wait(UNSENT_RESPONSE_SECONDS - 1, 1)
+        self.assertTrue(client.is_open)
+        self.wait(2, 1)
+        self.assertTrue(client.socket.was_reset)
+
+
 class PeerPort(PortCase):
     def build_port(self, site: BodyLimitingSite) -> Any:
         self.patch(peer_port, "PEER_PORT_CONNECTIONS_MAX", 2)
@@ -311,6 +370,14 @@ class PeerTimeoutTests(PeerPort, TimeoutTests):
 
 class PeerEvictionTests(PeerPort, EvictionTests):
     """The same rules on the peer port."""
+
+
+class PeerDescriptorTests(PeerPort, DescriptorTests):
+    """The same rules on the peer port."""
+
+
+class TLSDescriptorTests(DescriptorTests):
+    uses_tls = True
 
 
 class TLSTimeoutTests(TimeoutTests):

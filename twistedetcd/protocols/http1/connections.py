@@ -12,19 +12,44 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import (
     STALL_CHECK_SECONDS,
     UNSENT_RESPONSE_SECONDS,
     ConnectionBacklog,
 )
-from twistedetcd.protocols.kernel import count_undelivered_bytes
+from twistedetcd.protocols.kernel import count_free_descriptors, count_undelivered_bytes
 from twistedetcd.protocols.writing import (
     close_socket_now,
     has_pending_io,
     measure_send_buffer,
     reset_socket_now,
 )
+from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.timer import Timer
+
+FREE_DESCRIPTORS_MIN = 64
+"""
+The file descriptors that idle connections leave to the WAL, the peers, new clients and the application.
+
+A member in its own process has more than this left when its client ports reach their limit.
+"""
+DESCRIPTOR_CHECK_SECONDS = 0.1
+"""An application may open files at any time.  A member wakes this often anyway."""
+
+
+def count_evictions(free_descriptors: int, idle_count: int) -> int:
+    """
+    Return how many idle connections must make way, so that enough file descriptors are free.
+
+    They may keep half of what the rest of the process leaves.  Otherwise an application that is always near
+    its limit would lose every client between two requests, although closing those few gains little.
+    """
+    above_half = (idle_count - free_descriptors + 1) // 2
+    return max(0, min(FREE_DESCRIPTORS_MIN - free_descriptors, above_half))
 
 
 class Connection(Protocol):
@@ -50,11 +75,15 @@ class IdleConnections:
     They have no request in progress, or one whose client has probably left.
 
     Args:
-        now: Returns the monotonic time.
+        clock: Schedules the checks of the free file descriptors.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
+    _log = Logger()
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._now = clock.seconds
+        self._descriptor_timer = Timer(clock)
+        self._log_limiter = LogLimiter(clock)
         self._responded_at: OrderedDict[Connection, float] = OrderedDict()
         """When each connection's last response was complete.  Its client may still have to read it."""
         # A plain dict takes quadratic time when it is emptied from the front.
@@ -63,19 +92,52 @@ class IdleConnections:
     def add(self, connection: Connection) -> None:
         """Record that a connection is idle.  If it already was, it keeps its place."""
         self._connections[connection] = None
+        self._schedule_descriptor_check()
 
     def discard(self, connection: Connection) -> None:
-        """Record that a connection is in use or closed."""
+        """Record that a connection is in use."""
         self._connections.pop(connection, None)
 
     def add_response(self, connection: Connection) -> None:
         """Record that a connection's transport has all of its output, unless that is known already."""
         if connection not in self._responded_at:
             self._responded_at[connection] = self._now()
+            self._schedule_descriptor_check()
 
     def discard_response(self, connection: Connection) -> None:
-        """Record that a connection has begun its next request, or is closed."""
+        """Record that a connection has begun its next request."""
         self._responded_at.pop(connection, None)
+
+    def remove(self, connection: Connection) -> None:
+        """Record that a connection is closed."""
+        self.discard(connection)
+        self.discard_response(connection)
+        if not self._connections and not self._responded_at:
+            self._descriptor_timer.stop()
+
+    def _schedule_descriptor_check(self) -> None:
+        if not self._descriptor_timer.is_pending:
+            self._descriptor_timer.start_aligned(DESCRIPTOR_CHECK_SECONDS, self._check_descriptors)
+
+    def _check_descriptors(self) -> None:
+        self.free_descriptors()
+        if self._connections or self._responded_at:
+            self._schedule_descriptor_check()
+
+    def free_descriptors(self) -> None:
+        """Evict connections if the process is short of file descriptors, whatever has opened the others."""
+        # The second set has the clients that never read.  Most connections are in both.
+        candidates = max(self._connections, self._responded_at, key=len)
+        if not candidates:
+            return
+        enough = min(FREE_DESCRIPTORS_MIN, len(candidates))
+        free = count_free_descriptors(next(iter(candidates)).transport, enough)
+        for _ in range(count_evictions(free, len(candidates))):
+            if not self.evict_oldest():
+                break
+            message = "few file descriptors are left; closing idle HTTP connections"
+            if self._log_limiter.should_log("", message):
+                self._log.warn(message)
 
     def evict_oldest(self) -> bool:
         """

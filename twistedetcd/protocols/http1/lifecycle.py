@@ -22,7 +22,8 @@ A connection is in one of these states, and only `Lifecycle` moves it to another
 - ``CLOSING``: The transport sends what it has buffered, and then closes.
 
 Besides the progress of its requests, these events move it, for the reason with that number. A half-close is
-the end of the client's input. A drain begins a graceful stop.
+the end of the client's input. A drain begins a graceful stop. A port is full at its limit of connections, and
+also when the process is short of file descriptors, although that alone refuses no connection.
 
 ============ =========== =========== ========= ============ ============== ===========
 State        input       stall timer full port memory limit half-close     drain
@@ -49,8 +50,8 @@ CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays
    applied. That would happen regularly to a client that calls at the timer's interval. The exception is
    the peer port, whose `PortConnections` close when idle.
 6. After `REQUEST_STALL_SECONDS` without input, because its slot cannot be evicted.
-7. A new connection evicts the one that has been idle longest; see `twistedetcd.protocols.http1.connections`.
-8. The new connection is refused instead, so that no call in progress fails for another.
+7. The one that has been idle longest goes first; see `twistedetcd.protocols.http1.connections`.
+8. A new connection is refused instead, so that no call in progress fails for another.
 9. Only if none is idle, and its last response is still unsent after a minute. Otherwise clients that never
    read would keep their slots forever. An idle connection with a little unsent output counts too.
 10. Only a connection whose send buffer is full holds memory worth freeing, and it is ended only if its client
@@ -201,8 +202,11 @@ class Lifecycle:
 
     def _update_sets(self, port: PortConnections) -> None:
         state = self.state
-        (port.idle.add if state in _EVICTABLE else port.idle.discard)(self)
-        (port.idle.add_response if state in _ONLY_SENDING else port.idle.discard_response)(self)
+        if state is State.CLOSED:
+            port.idle.remove(self)
+        else:
+            (port.idle.add if state in _EVICTABLE else port.idle.discard)(self)
+            (port.idle.add_response if state in _ONLY_SENDING else port.idle.discard_response)(self)
         if port.blocked is not None:
             holds_output = self.is_send_buffer_full and state is not State.CLOSED
             (port.blocked.add if holds_output else port.blocked.discard)(self)
