@@ -22,7 +22,8 @@ from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.protocols.http1.channel import report_to_port
-from twistedetcd.protocols.http1.connections import IdleConnections, PortConnections
+from twistedetcd.protocols.http1.connections import IdleConnections
+from twistedetcd.protocols.http1.lifecycle import PortConnections
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.util.log_events import format_host_port, log_event
 from twistedetcd.util.log_limit import LogLimiter

@@ -29,7 +29,9 @@ from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.http1.channel import report_to_port
-from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections, PortConnections
+from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
+from twistedetcd.protocols.http1.lifecycle import PortConnections
+from twistedetcd.protocols.http1.reservations import Reservations
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
@@ -113,8 +115,9 @@ class ClientPortProtocol(Protocol):
                 return
             inner = self._port_factory.http.buildProtocol(self.transport.getPeer())
             assert inner is not None, "the HTTP factory builds a protocol for every address"
-            factory = self._port_factory
-            report_to_port(inner, PortConnections(factory.idle_connections, factory.blocked_connections))
+            port = self._port_factory
+            tracked = PortConnections(port.idle_connections, port.blocked_connections, port.reservations)
+            report_to_port(inner, tracked)
             self._delegate_to_protocol(inner)
 
     def _delegate_to_protocol(self, inner: IProtocol) -> None:
@@ -182,6 +185,7 @@ class ClientPortFactory(Factory):
         connections_made: The total number of gRPC connections accepted.
         idle_connections: The HTTP/1.1 connections that may be evicted, and those that have sent nothing yet.
         blocked_connections: The HTTP/1.1 connections with unread responses.
+        reservations: The HTTP/1.1 connections whose large response is being produced, or waits for space.
     """
 
     _log = Logger()
@@ -225,6 +229,7 @@ class ClientPortFactory(Factory):
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
         self.buffers = grpc.PortBuffers()
+        self.reservations = Reservations(self.buffers.responses, self._resume_paused_timeout_checks)
 
     def share_connection_limit(self, other: ClientPortFactory) -> None:
         """Make both ports count and evict each other's connections.  Call it before this one listens."""
@@ -292,8 +297,11 @@ class ClientPortFactory(Factory):
 
     def stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
-        if not self._is_listening and not self.connections and not self.blocked_connections:
+        if not self._is_listening and not self.connections and not self._has_http1_responses():
             self._timeout_check_timer.stop()
+
+    def _has_http1_responses(self) -> bool:
+        return bool(self.blocked_connections or self.reservations)
 
     def _resume_timeout_checks(self, connection: GRPCProtocol) -> None:
         self._timeout_scheduler.resume_timeout_checks(connection)
@@ -315,7 +323,7 @@ class ClientPortFactory(Factory):
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
-        backlogs = self.blocked_connections.measure(now)
+        backlogs = self.blocked_connections.measure(now) + self.reservations.measure()
         try:
             self.buffers.responses.check([connection.grpc.response_buffers for connection in awake], backlogs)
         except Exception:  # the stream has ended nevertheless
@@ -325,7 +333,9 @@ class ClientPortFactory(Factory):
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)
-        if not awake and not backlogs:
+        if self.reservations:
+            self.reservations.resume_reads(any(one.grpc.response_buffers.has_waiters for one in awake))
+        if not awake and not self._has_http1_responses():
             self._are_timeout_checks_paused = True
             seconds = self._timeout_scheduler.seconds_until_next_deadline()
             self._timeout_check_timer.start(seconds, self._end_timeout_check_pause)

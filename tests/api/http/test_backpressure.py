@@ -1,5 +1,7 @@
 """An HTTP client that sends faster than it reads costs bounded memory."""
 
+from base64 import b64encode
+
 from twisted.internet.testing import StringTransport
 from wsproto.events import TextMessage
 
@@ -10,8 +12,11 @@ from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
 from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
 from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
+from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX
+from twistedetcd.protocols.http1.reservations import ENCODING_FACTOR
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.turn import Turn
 
 PADDING = "X-Padding: " + "x" * 4000
@@ -97,6 +102,46 @@ class StreamTests(GatewayCase):
         self.assertLess(transport.value().count(b'"created"'), 250)
         self.running.end_turn()
         self.assertEqual(500, transport.value().count(b'"created"'))
+
+
+class LargeReadTests(GatewayCase):
+    """A burst of reads over HTTP/1.1, on a port whose limit leaves space for one response."""
+
+    VALUE_BYTES = 2 * JSON_SLICE_BYTES
+
+    def setUp(self):
+        super().setUp()
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", ENCODING_FACTOR * self.VALUE_BYTES)
+        self.patch(response_buffers, "OVERLOAD_CONNECTION_UNREAD_MAX", 1)
+        self.running.put(b"a", bytes(self.VALUE_BYTES))
+        self.port = ClientPortFactory(self.running.clock, Turn(self.running.clock), {}, self.site)
+        self.port.doStart()
+        self.addCleanup(self.port.doStop)
+        self.running.pump(2 * CHECK_INTERVAL_SECONDS)
+
+    def connect(self):
+        protocol, transport = self.port.buildProtocol(None), StringTransport(lenient=True)
+        protocol.makeConnection(transport)
+        self.addCleanup(protocol.connectionLost)
+        return protocol, transport
+
+    def test_reads_beyond_the_limit_wait_and_then_get_their_whole_response(self):
+        value = b64encode(bytes(self.VALUE_BYTES))
+        for body in (b'{"key":"YQ=="}', b'{"key":"YQ==","range_end":"Yg=="}'):
+            transports = [self.begin("/v3/kv/range", body)[1] for _ in range(6)]
+            self.running.end_turn()
+            self.assertEqual(1, sum(value in transport.value() for transport in transports))
+            self.assertEqual(200, self.post("/v3/kv/range", {"key": "Yg=="})[0])
+            self.running.pump(2.0)
+            self.assertEqual([1] * 6, [transport.value().count(value) for transport in transports])
+            self.assertEqual(0, len(self.port.reservations))
+
+    def test_read_whose_timeout_ends_while_it_waits_fails_and_is_not_repeated(self):
+        self.begin("/v3/kv/range", b'{"key":"YQ=="}')
+        _, transport = self.begin("/v3/kv/range", b'{"key":"YQ=="}', "Grpc-Timeout: 10m")
+        self.running.pump(1.0)
+        self.assertEqual((b"HTTP/1.1 504", 1), (transport.value()[:12], transport.value().count(b"HTTP/1.1")))
+        self.assertEqual(0, len(self.port.reservations))
 
 
 class HTTP2Tests(GatewayCase):

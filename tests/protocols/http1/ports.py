@@ -27,6 +27,7 @@ from twistedetcd.protocols.http1.request import RequestBodyPolicy
 from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.protocols.http1.websocket import WebSocket, is_websocket_upgrade
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.protocols.writing import underlying_tcp_transport
@@ -35,6 +36,8 @@ from twistedetcd.startup.clientports import _wrap_with_connection_tracking
 HOUR_SECONDS = 3600
 BODY_BYTES_MAX = 100_000
 LARGE_BYTES = 1_000_000
+HUGE_BYTES = response_buffers.CEILING_FACTOR * response_buffers.OVERLOAD_CONNECTION_UNREAD_MAX + 1
+"""The smallest response that waits for the port's memory."""
 STALL_SECONDS = response_buffers.STALLED_CHECKS_MIN * response_buffers.STALL_CHECK_SECONDS
 CALL = b"POST /call HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}"
 LAST_CALL = CALL.replace(b"Host: x", b"Connection: close")
@@ -97,8 +100,10 @@ class Client:
 
     def __init__(self, uses_tls: bool) -> None:
         self.socket = FakeSocket()
+        # The server's side.  The last two exist once the client has begun a request.
+        self.transport: Any = None
+        self.channel: Any = None
         self.lifecycle: Any = None
-        """The server's view of the connection, once the client has sent a request."""
         self.tls: ssl.SSLObject | None = None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         if uses_tls:
@@ -214,14 +219,21 @@ class PortCase(TLSCase):
         self.run_reactor()
 
     def connect(self) -> Client:
+        client = self.try_to_connect()
+        self.assertIsNotNone(client, "the port refused the connection")
+        return client
+
+    def try_to_connect(self) -> Any:
         protocol = self.factory.buildProtocol(None)
-        self.assertIsNotNone(protocol, "the port refused the connection")
+        if protocol is None:
+            return None
         client = Client(self.uses_tls)
         listener: Any = tcp.Port(0, self.factory, reactor=self.reactor)
         fake: Any = client.socket
         self.sockets.append(fake)
         fake.getsockname = lambda: ("10.0.0.2", 2)
-        protocol.makeConnection(tcp.Server(fake, protocol, ("10.0.0.1", 1), listener, 0, self.reactor))
+        client.transport = tcp.Server(fake, protocol, ("10.0.0.1", 1), listener, 0, self.reactor)
+        protocol.makeConnection(client.transport)
         for _ in range(2):  # for the TLS handshake
             client.receive()
             self.run_reactor()
@@ -231,7 +243,8 @@ class PortCase(TLSCase):
         client.send(data)
         self.run_reactor()
         if client.lifecycle is None and self.site.channels:
-            client.lifecycle = self.site.channels.pop().lifecycle
+            client.channel = self.site.channels.pop()
+            client.lifecycle = client.channel.lifecycle
         return client
 
     def respond(self, body: bytes = b"ok") -> None:
@@ -253,6 +266,14 @@ class PortCase(TLSCase):
         self.respond(bytes(size))
         self.run_reactor()
         return client
+
+    def fill_memory(self) -> list[Client]:
+        """Exceed the port's limit with two unread responses, of which the larger does not count."""
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", LARGE_BYTES // 2)
+        self.port.connections_max = None
+        clients = [self.start_download(), self.start_download()]
+        self.wait(CHECK_INTERVAL_SECONDS)
+        return clients
 
     def finish_download(self, client: Client) -> None:
         client.socket.send_window = 2 * LARGE_BYTES

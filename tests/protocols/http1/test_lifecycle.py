@@ -2,6 +2,7 @@
 
 from tests.protocols.http1.ports import (
     CALL,
+    HUGE_BYTES,
     LARGE_BYTES,
     LAST_CALL,
     OVERSIZED,
@@ -13,6 +14,7 @@ from tests.protocols.http1.ports import (
 from tests.state_table import read_state_table
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.response_buffers import UNSENT_RESPONSE_SECONDS
+from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1 import lifecycle
 from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX, REQUEST_STALL_SECONDS, State
 
@@ -83,8 +85,21 @@ class TableTests(PortCase):
         """Count the requests that the application has, and the bytes of their bodies."""
         return sum(1 + getattr(request, "body_bytes", 0) for request in self.application.requests)
 
+    def check_read_waits(self, client):
+        self.fill_memory()
+        repeated = []
+        reservation = self.application.requests[0].reserve(HUGE_BYTES, lambda: repeated.append(True))
+        self.assertIs(Reservation.POSTPONED, reservation)
+        self.wait(STALL_SECONDS - 1)
+        self.assertEqual([], repeated)
+        self.wait(2)
+        self.assertEqual(([True], True), (repeated, client.is_open))
+
     def check_cell(self, state, event, fate):
         client = self.enter(state)
+        if fate == "waits":
+            self.check_read_waits(client)
+            return
         progress = self.count_progress()
         getattr(self, event.replace(" ", "_").replace("-", "_"))(client)
         self.run_reactor()
@@ -110,6 +125,11 @@ class TableTests(PortCase):
         self.run_reactor()
         self.assertTrue(client.receive().endswith(b"\r\n\r\nok"))
         self.assertEqual((True, False), (client.socket.is_closed, client.socket.was_reset))
+
+    def test_response_that_has_begun_is_reset_at_the_memory_limit_instead_of_waiting(self):
+        for state in (State.SERVING_API, State.STREAMING):
+            self.setUp()
+            self.check_cell(state, "memory limit", "reset")
 
     def test_table_has_a_row_for_every_open_state(self):
         self.assertEqual(set(State) - {State.CLOSED}, {state for state, _ in TABLE})

@@ -122,6 +122,11 @@ def _end_stalled_call(call: Call) -> None:
     call.connection.end_stalled_call(call)
 
 
+def is_ordinary(length: int) -> bool:
+    """Return whether a response is sent even at the port's limit, or slow readers would stop all clients."""
+    return length <= CEILING_FACTOR * OVERLOAD_CONNECTION_UNREAD_MAX
+
+
 class PortResponseBuffers:
     """
     The limit that the `ResponseBuffers` of a port's connections share.
@@ -167,10 +172,10 @@ class PortResponseBuffers:
                     _end_stalled_call(stream)
 
     def has_space(self, length: int) -> bool:
-        """Return whether a response fits. Ordinary ones always do, or slow readers would stop all clients."""
-        return length <= CEILING_FACTOR * OVERLOAD_CONNECTION_UNREAD_MAX or not self.budget.is_full
+        """Return whether a response fits."""
+        return is_ordinary(length) or not self.budget.is_full
 
-    def admit(self, connection: ResponseBuffers, length: int) -> None:
+    def admit(self, connection: ResponseBuffers | ConnectionBacklog, length: int) -> None:
         """Count a response before the next `check`, so that not all connections take the same free space."""
         if length > OVERLOAD_CONNECTION_UNREAD_MAX:
             self.budget.hold(connection, self.budget.held.get(connection, 0) + length)

@@ -41,7 +41,7 @@ _CONNECTION_SPECIFIC_HEADERS = {
 
 
 class Reservation(Enum):
-    """The result of `HTTPBridge.reserve`."""
+    """The result of reserving memory for a response, as with `HTTPBridge.reserve`."""
 
     MADE = "send the response"
     POSTPONED = "discard the response; it will be produced again"

@@ -12,14 +12,13 @@ from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 from zope.interface import implementer
 
-from twistedetcd.protocols.http1.connections import PortConnections
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     CachedHeadersRequest,
     HeaderCacheEntry,
 )
 from twistedetcd.protocols.http1.headers import find_header_block, has_token
-from twistedetcd.protocols.http1.lifecycle import Lifecycle, State
+from twistedetcd.protocols.http1.lifecycle import Lifecycle, PortConnections, State
 from twistedetcd.protocols.http1.request import BodyKind, encode_rejection
 from twistedetcd.protocols.writing import can_write_now, write_now
 from twistedetcd.util.twisted_private import drop_body_decoder
@@ -157,10 +156,6 @@ class Channel(HTTPChannel):
         stays_open = self.persistent and not self.lifecycle.is_last_request
         if is_only_input and stays_open and entry.body_bytes <= FAST_PATH_BODY_BYTES_MAX:
             self.site.header_cache.add(self._request_header_block, self._uses_tls, entry)
-
-    def on_call_received(self) -> None:
-        """Record that the body of a request with cached headers is complete."""
-        self.lifecycle.on_dispatch(State.SERVING_API)
 
     def send_response(self, response: bytes, rest: bytes) -> None:
         """Send an HTTP response; ``rest`` is the input that followed its request."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
@@ -212,19 +211,3 @@ class BlockedConnections:
             delivered_bytes = sent_bytes - count_undelivered_bytes(connection.transport)
             backlog.update(held_bytes, delivered_bytes, is_stall_check)
         return list(self._backlogs.values())
-
-
-@dataclass(frozen=True, slots=True)
-class PortConnections:
-    """
-    The sets in which a port tracks its HTTP/1.1 connections.
-
-    Attributes:
-        idle: Those that it may evict.
-        blocked: Those with unread responses, if it limits their memory.
-        closes_when_idle: Whether the timeout for a stalled request also applies between requests.
-    """
-
-    idle: IdleConnections
-    blocked: BlockedConnections | None = None
-    closes_when_idle: bool = False

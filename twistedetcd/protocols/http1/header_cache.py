@@ -14,6 +14,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.web.http import RESPONSES, datetimeToString
 
+from twistedetcd.protocols.grpc.web import Reservation
+from twistedetcd.protocols.http1.lifecycle import Lifecycle, State
+
 HEADER_CACHE_ENTRIES_MAX = 1000
 """The number of entries at which the cache is cleared."""
 FAST_PATH_BODY_BYTES_MAX = 64 * 1024
@@ -52,11 +55,10 @@ class HeaderCache:
 class Connection(Protocol):
     """The HTTP/1.1 connection, as seen by a request served from the header cache."""
 
+    lifecycle: Lifecycle
+
     def getPeer(self) -> object:
         """Return the client's address."""
-
-    def on_call_received(self) -> None:
-        """Record that the request's body is complete."""
 
     def send_response(self, response: bytes, rest: bytes) -> None:
         """Send a response; ``rest`` is the input that followed its request."""
@@ -92,7 +94,7 @@ class CachedHeadersRequest:
         if not self.received and len(rest) >= length:
             self.received = True
             self.trailing_data = rest[length:]
-            self._http_channel.on_call_received()
+            self._http_channel.lifecycle.on_dispatch(State.SERVING_API)
             self._cache_entry.request_handler(self, rest[:length])
 
     def getClientAddress(self) -> object:
@@ -103,6 +105,10 @@ class CachedHeadersRequest:
         """Return a Deferred that fails if the connection is lost before the response is sent."""
         self._notify_finish_deferred = Deferred()
         return self._notify_finish_deferred
+
+    def reserve(self, length: int, again: Callable[[], object] | None) -> Reservation:
+        """Count a large response before it is encoded; see `Lifecycle.reserve`."""
+        return self._http_channel.lifecycle.reserve(length, again)
 
     def setResponseCode(self, status: int) -> None:
         """Set the HTTP response's status code."""

@@ -31,10 +31,10 @@ State        input       stall timer full port memory limit half-close     drain
 IDLE         parsed 1    stays 5     closed 7  stays 10     closed 11      closed 14
 RECEIVING    parsed 1    closed 6    stays 8   stays 10     reset 12       finishes 15
 BLOCKED      unread 2    stays 5     reset 9   reset 10     unread 2       CLOSING 14
-SERVING_API  queued 3    stays 5     stays 8   reset 10     reset 12       finishes 15
+SERVING_API  queued 3    stays 5     stays 8   waits 16     reset 12       finishes 15
 SERVING_HTTP queued 3    stays 5     stays 8   reset 10     HALF_CLOSED 13 finishes 15
 HALF_CLOSED  unread 13   stays 5     closed 13 reset 10     finishes 13    finishes 15
-STREAMING    parsed 1    stays 5     stays 8   reset 10     reset 12       finishes 15
+STREAMING    parsed 1    stays 5     stays 8   waits 16     reset 12       finishes 15
 LINGERING    discarded 4 closed 4    stays 4   stays 10     closed 4       closed 14
 CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays 14
 ============ =========== =========== ========= ============ ============== ===========
@@ -67,10 +67,14 @@ CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays
 14. Buffered output is sent first. The port's owner resets what is still open after a request timeout.
 15. A request whose first line has arrived gets its response, with ``Connection: close``, also if the
     connection is blocked meanwhile. Pipelined requests are not started.
+16. A read with a large response waits for space; see `twistedetcd.protocols.http1.reservations`. Once a
+    response has begun, such as that of a watch, rule 10 applies.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Protocol
 
@@ -78,7 +82,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.tcp import Connection
 from twisted.protocols.policies import ProtocolWrapper
 
-from twistedetcd.protocols.http1.connections import PortConnections
+from twistedetcd.protocols.grpc.web import HTTPBridge, Reservation
+from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
+from twistedetcd.protocols.http1.reservations import Reservations
 from twistedetcd.protocols.linger import LingeringClose
 from twistedetcd.util.timer import Timer
 
@@ -106,10 +112,30 @@ class State(Enum):
 _AWAITING_REQUEST = State.IDLE, State.RECEIVING, State.BLOCKED
 _SERVING = State.SERVING_API, State.SERVING_HTTP, State.HALF_CLOSED
 _ENDING = State.LINGERING, State.CLOSING, State.CLOSED
+_PRODUCING = State.SERVING_API, State.STREAMING
+"""The states of rule 16."""
 _EVICTABLE = State.IDLE, State.HALF_CLOSED
 """The states of rules 7 and 13."""
 _ONLY_SENDING = State.IDLE, State.BLOCKED, State.LINGERING, State.CLOSING
 """The states of rule 9, in which nothing remains to be done but to send what is buffered."""
+
+
+@dataclass(frozen=True, slots=True)
+class PortConnections:
+    """
+    The sets in which a port tracks its HTTP/1.1 connections.
+
+    Attributes:
+        idle: Those that it may evict.
+        blocked: Those with unread responses, if it limits their memory.
+        reservations: Those whose large response is being produced, if it limits their memory.
+        closes_when_idle: Whether the timeout for a stalled request also applies between requests.
+    """
+
+    idle: IdleConnections
+    blocked: BlockedConnections | None = None
+    reservations: Reservations | None = None
+    closes_when_idle: bool = False
 
 
 class Parser(Protocol):
@@ -210,6 +236,8 @@ class Lifecycle:
         if port.blocked is not None:
             holds_output = self.is_send_buffer_full and state is not State.CLOSED
             (port.blocked.add if holds_output else port.blocked.discard)(self)
+        if port.reservations is not None and state not in _PRODUCING:
+            port.reservations.discard(self)
 
     def _may_parse(self) -> bool:
         return self.state is State.IDLE or self.state is State.RECEIVING or self.state is State.STREAMING
@@ -283,6 +311,21 @@ class Lifecycle:
     def refresh(self) -> None:
         """Apply the state's rules again, as after a stream's application has fallen behind or caught up."""
         self._enter(self.state)
+
+    def reserve(self, length: int, again: Callable[[], object] | None) -> Reservation:
+        """
+        Count a response that may take several turns to encode against the limits on memory.
+
+        Args:
+            length: The size of the response before it is encoded.
+            again: Produces the response again, if that is possible.
+        """
+        if isinstance(self.unwrapped_transport, HTTPBridge):
+            return self.unwrapped_transport.reserve(length, again)
+        if self._port is None or self._port.reservations is None or self.state not in _PRODUCING:
+            return Reservation.MADE
+        is_reserved = self._port.reservations.reserve(self, length, again)
+        return Reservation.MADE if is_reserved else Reservation.POSTPONED
 
     def on_send_buffer(self, is_full: bool) -> None:
         """Record that the transport has paused or resumed its producer."""

@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from twisted.web.server import Request as SiteRequest
 
 from twistedetcd.errors import Code
+from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.header_cache import HeaderCacheEntry, RequestHandler
 from twistedetcd.protocols.http1.lifecycle import Lifecycle
 from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
@@ -138,6 +139,10 @@ class Request(SiteRequest):
         elif self.received:
             receiver.data_received(self.content.read())
             receiver.half_closed()
+
+    def reserve(self, length: int, again: Callable[[], object] | None) -> Reservation:
+        """Count a large response before it is encoded; see `Lifecycle.reserve`."""
+        return self._lifecycle.reserve(length, again)
 
     def cache_headers(self, serve: RequestHandler) -> None:
         """Cache the headers, so that ``serve`` handles later short requests with the same ones directly."""

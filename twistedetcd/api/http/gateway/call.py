@@ -145,9 +145,8 @@ class JSONCall(NonGRPCCall):
             encoding.addErrback(self._on_json_encoding_failed)
 
     def _reserve_buffer(self, message: bytes, again: Callable[[], object] | None) -> bool:
-        """Reserve space for a response, or else postpone or fail the call. Only HTTP/2 shares its buffer."""
-        reserve = getattr(getattr(self._http_request, "transport", None), "reserve", None)
-        reservation = Reservation.MADE if reserve is None else reserve(len(message), again)
+        """Reserve space for a response, or else postpone or fail the call."""
+        reservation = self._http_request.reserve(len(message), again)
         if reservation is Reservation.REFUSED:
             self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
         return reservation is Reservation.MADE

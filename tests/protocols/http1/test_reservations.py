@@ -1,0 +1,112 @@
+"""Large reads wait for a port's memory, in order, and nothing else waits for them."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.protocols.http1.ports import CALL, HUGE_BYTES, PortCase
+from twistedetcd.protocols.grpc import response_buffers
+from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers
+from twistedetcd.protocols.grpc.web import Reservation
+from twistedetcd.protocols.http1.reservations import ENCODING_FACTOR, Reservations
+
+
+class Connection:
+    was_reset = False
+
+    def abortConnection(self):
+        self.was_reset = True
+
+
+class ReservationTests(SynchronousTestCase):
+    """The port has space for one huge response."""
+
+    def setUp(self):
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", ENCODING_FACTOR * HUGE_BYTES)
+        self.buffers = PortResponseBuffers()
+        self.reservations = Reservations(self.buffers, lambda: None)
+        self.repeated = []
+        self.check()
+        self.first = self.read()
+
+    def check(self, has_waiting_grpc_calls=False):
+        self.buffers.check([], self.reservations.measure())
+        self.reservations.resume_reads(has_waiting_grpc_calls)
+
+    def read(self):
+        connection = Connection()
+        connection.is_reserved = self.reservations.reserve(
+            connection, HUGE_BYTES, lambda: self.repeated.append(connection)
+        )
+        return connection
+
+    def test_response_counts_before_the_next_check(self):
+        self.assertEqual((True, False), (self.first.is_reserved, self.read().is_reserved))
+
+    def test_reads_are_repeated_in_order_and_a_new_one_does_not_overtake_them(self):
+        second = self.read()
+        self.reservations.discard(self.first)
+        self.buffers.check([])
+        third = self.read()
+        self.assertFalse(third.is_reserved)
+        self.check()
+        self.assertEqual([second], self.repeated)
+        self.reservations.discard(second)
+        self.check()
+        self.assertEqual([second, third], self.repeated)
+
+    def test_repeated_read_does_not_wait_again_even_if_it_has_grown(self):
+        second, _ = self.read(), self.read()
+        self.reservations.discard(self.first)
+        self.check()
+        self.assertTrue(self.reservations.reserve(second, 2 * HUGE_BYTES, self.fail))
+
+    def test_ordinary_read_and_a_write_never_wait(self):
+        self.read()
+        self.assertTrue(self.reservations.reserve(Connection(), HUGE_BYTES - 1, self.fail))
+        self.assertTrue(self.reservations.reserve(Connection(), HUGE_BYTES, None))
+
+    def test_waiting_grpc_calls_get_the_free_space_every_other_time(self):
+        holder, *_ = [self.first] + [self.read() for _ in range(3)]
+        took_space = []
+        for _ in range(4):
+            self.reservations.discard(holder)
+            self.check(has_waiting_grpc_calls=True)
+            took_space.append(self.buffers.budget.is_full)
+            holder = self.repeated[-1] if self.repeated else holder
+        self.assertEqual([False, True, False, True], took_space)
+
+    def test_handler_that_fails_when_it_is_repeated_costs_only_its_own_connection(self):
+        broken = Connection()
+        self.reservations.reserve(broken, HUGE_BYTES, lambda: 1 / 0)
+        other = self.read()
+        self.reservations.discard(self.first)
+        self.check()
+        self.assertEqual((True, 1), (broken.was_reset, len(self.flushLoggedErrors(ZeroDivisionError))))
+        self.reservations.discard(broken)
+        self.check()
+        self.assertEqual([other], self.repeated)
+
+
+class PortTests(PortCase):
+    def start_waiting_read(self):
+        self.stalled, self.repeated = self.fill_memory(), []
+        client = self.send(self.connect(), CALL)
+        reservation = self.application.requests[0].reserve(HUGE_BYTES, lambda: self.repeated.append(client))
+        self.assertIs(Reservation.POSTPONED, reservation)
+        return client
+
+    def test_read_is_not_repeated_after_its_client_has_left(self):
+        self.start_waiting_read().socket.is_input_closed = True
+        self.run_reactor()
+        self.wait(10)
+        self.assertEqual(([], 0), (self.repeated, len(self.port.reservations)))
+
+    def test_waiting_read_is_repeated_while_the_port_drains(self):
+        client = self.start_waiting_read()
+        self.port.doStop()
+        self.addCleanup(self.port.doStart)
+        for stalled in self.stalled:
+            self.finish_download(stalled)
+            stalled.lifecycle.drain()
+        self.run_reactor()
+        self.wait(1)
+        self.assertEqual([client], self.repeated)

@@ -1,0 +1,91 @@
+"""
+Counts large HTTP/1.1 responses against a port's memory before they are encoded, and lets reads wait for it.
+
+The rule is that of gRPC, whose budget they share: a read whose response does not fit is executed again later,
+so that it holds no memory meanwhile.  The response to a write cannot be produced again, so it never waits.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import NamedTuple
+
+from twisted.logger import Logger
+
+from twistedetcd.protocols.grpc.response_buffers import ConnectionBacklog, PortResponseBuffers, is_ordinary
+from twistedetcd.protocols.http1.connections import ServedConnection
+
+ENCODING_FACTOR = 3
+"""While it is encoded, a response takes about so many times its size: as parsed protobuf, and as JSON."""
+
+
+class _WaitingRead(NamedTuple):
+    length: int
+    again: Callable[[], object]
+
+
+class Reservations:
+    """
+    The large responses of a port that are being produced, and the reads that wait for space.
+
+    Args:
+        buffers: The port's limit.
+        on_use: Called for each response.  The owner must then check the limit and `resume_reads` regularly.
+    """
+
+    _log = Logger()
+
+    def __init__(self, buffers: PortResponseBuffers, on_use: Callable[[], None]) -> None:
+        self._buffers = buffers
+        self._on_use = on_use
+        self._reserved: dict[ServedConnection, ConnectionBacklog] = {}
+        self._waiting: OrderedDict[ServedConnection, _WaitingRead] = OrderedDict()
+        self._had_last_turn = False
+
+    def __len__(self) -> int:
+        return len(self._reserved) + len(self._waiting)
+
+    def reserve(self, connection: ServedConnection, length: int, again: Callable[[], object] | None) -> bool:
+        """Return whether a response may be encoded now.  If not, ``again`` is called once there is space."""
+        self._on_use()
+        is_resumed = connection in self._reserved
+        fits = is_ordinary(length) or (not self._waiting and self._buffers.has_space(length))
+        if again is not None and not is_resumed and not fits:
+            self._waiting[connection] = _WaitingRead(length, again)
+            return False
+        self._hold(connection, length)
+        return True
+
+    def _hold(self, connection: ServedConnection, length: int) -> None:
+        backlog = self._reserved.setdefault(connection, ConnectionBacklog(connection.abortConnection))
+        self._buffers.admit(backlog, ENCODING_FACTOR * length - backlog.bytes)
+        backlog.bytes = ENCODING_FACTOR * length
+
+    def discard(self, connection: ServedConnection) -> None:
+        """Record that a connection's response is in its transport, or will never be."""
+        self._reserved.pop(connection, None)
+        self._waiting.pop(connection, None)
+
+    def measure(self) -> list[ConnectionBacklog]:
+        """Return what each response holds.  None counts as stalled, because its client cannot read it yet."""
+        return list(self._reserved.values())
+
+    def resume_reads(self, has_waiting_grpc_calls: bool) -> None:
+        """
+        Execute the waiting reads, oldest first, as far as there is space.
+
+        gRPC calls get only the space that this leaves.  While some wait, the two protocols therefore take
+        turns, so that neither can starve the other.
+        """
+        if self._buffers.budget.is_full:
+            return
+        self._had_last_turn = not (has_waiting_grpc_calls and self._had_last_turn)
+        while self._had_last_turn and self._waiting and not self._buffers.budget.is_full:
+            connection, read = self._waiting.popitem(last=False)
+            self._hold(connection, read.length)
+            try:
+                read.again()
+            except Exception:  # the other reads must not suffer for one handler's bug
+                self._log.failure("request handler failed unexpectedly; closing the connection")
+                connection.abortConnection()
