@@ -162,7 +162,7 @@ class PeerPortFactory(Factory):
         self._close_waiters: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
-        self.idle_connections.free_descriptors()
+        self.idle_connections.on_accept()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
             self.idle_connections.evict_oldest()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:

@@ -237,7 +237,7 @@ class ClientPortFactory(Factory):
         self._limit_sharers.append(self)
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
-        self.idle_connections.free_descriptors()
+        self.idle_connections.on_accept()
         if self._is_full() and self.idle_connections.evict_oldest():
             self._warn_of_connection_limit("{max} connections are open; closing idle ones")
         if self._is_full():

@@ -328,6 +328,20 @@ class DescriptorTests(PortCase):
         self.assertEqual(clients[-kept:], [client for client in clients if client.is_open])
         self.assertEqual(1, len(list(events)))
 
+    def test_burst_counts_the_descriptors_rarely_and_still_leaves_most_of_the_minimum(self) -> None:
+        free_min, counts = 8, []
+
+        def count_free(transport: object, enough: int) -> int:
+            counts.append(self.count_free())
+            return min(enough, counts[-1])
+
+        self.patch(connections, "FREE_DESCRIPTORS_MIN", free_min)
+        self.patch(connections, "count_free_descriptors", count_free)
+        self.descriptors_left = 30
+        clients = [self.call(self.connect()) for _ in range(60)]
+        self.assertLess(len(counts), len(clients) * 2 // 3)
+        self.assertGreaterEqual(min(counts), free_min // 2)
+
     def test_idle_connections_make_way_for_files_that_are_opened_later(self) -> None:
         busy = self.send(self.connect(), STREAM)
         clients = [self.call(self.connect()) for _ in range(10)]

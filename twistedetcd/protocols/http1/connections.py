@@ -7,7 +7,7 @@ The table in `twistedetcd.protocols.http1.lifecycle` says which connection is in
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Protocol
 
@@ -38,6 +38,8 @@ A member in its own process has more than this left when its client ports reach 
 """
 DESCRIPTOR_CHECK_SECONDS = 0.1
 """An application may open files at any time.  A member wakes this often anyway."""
+UNCHECKED_SHARE_DIVISOR = 4
+"""New connections may take a quarter of the counted descriptors unchecked: a count takes 128 system calls."""
 
 
 def count_evictions(free_descriptors: int, idle_count: int) -> int:
@@ -82,6 +84,7 @@ class IdleConnections:
     def __init__(self, clock: IReactorTime) -> None:
         self._now = clock.seconds
         self._descriptor_timer = Timer(clock)
+        self._accepts_before_check = 0
         self._log_limiter = LogLimiter(clock)
         self._responded_at: OrderedDict[Connection, float] = OrderedDict()
         """When each connection's last response was complete.  Its client may still have to read it."""
@@ -119,18 +122,28 @@ class IdleConnections:
             self._descriptor_timer.start_aligned(DESCRIPTOR_CHECK_SECONDS, self._check_descriptors)
 
     def _check_descriptors(self) -> None:
-        self.free_descriptors()
+        self._evict_for_descriptors()
         if self._connections or self._responded_at:
             self._schedule_descriptor_check()
 
-    def free_descriptors(self) -> None:
+    def on_accept(self) -> None:
+        """Check the file descriptors if it is due, because a burst could take all before the timer does."""
+        if self._accepts_before_check > 0:
+            self._accepts_before_check -= 1
+        else:
+            self._evict_for_descriptors()
+
+    def _evict_for_descriptors(self) -> None:
         """Evict connections if the process is short of file descriptors, whatever has opened the others."""
         # The second set has the clients that never read.  Most connections are in both.
-        candidates = max(self._connections, self._responded_at, key=len)
+        candidates: Collection[Connection] = self._connections
+        if len(self._responded_at) > len(candidates):
+            candidates = self._responded_at
         if not candidates:
             return
         enough = min(FREE_DESCRIPTORS_MIN, len(candidates))
         free = count_free_descriptors(next(iter(candidates)).transport, enough)
+        self._accepts_before_check = free // UNCHECKED_SHARE_DIVISOR
         for _ in range(count_evictions(free, len(candidates))):
             if not self.evict_oldest():
                 break
