@@ -323,7 +323,7 @@ class ClientPortFactory(Factory):
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
-        backlogs = self.blocked_connections.measure(now) + self.reservations.measure()
+        backlogs = self.blocked_connections.measure(now)
         try:
             self.buffers.responses.check([connection.grpc.response_buffers for connection in awake], backlogs)
         except Exception:  # the stream has ended nevertheless
@@ -334,7 +334,7 @@ class ClientPortFactory(Factory):
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)
         if self.reservations:
-            self.reservations.resume_reads(any(one.grpc.response_buffers.has_waiters for one in awake))
+            self.reservations.on_check(any(one.grpc.response_buffers.has_waiters for one in awake))
         if not awake and not self._has_http1_responses():
             self._are_timeout_checks_paused = True
             seconds = self._timeout_scheduler.seconds_until_next_deadline()

@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocols.http1.ports import CALL, HUGE_BYTES, PortCase
+from tests.protocols.http1.ports import CALL, HUGE_BYTES, STALL_SECONDS, PortCase
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers
 from twistedetcd.protocols.grpc.web import Reservation
@@ -28,8 +28,8 @@ class ReservationTests(SynchronousTestCase):
         self.first = self.read()
 
     def check(self, has_waiting_grpc_calls=False):
-        self.buffers.check([], self.reservations.measure())
-        self.reservations.resume_reads(has_waiting_grpc_calls)
+        self.buffers.check([])
+        self.reservations.on_check(has_waiting_grpc_calls)
 
     def read(self):
         connection = Connection()
@@ -99,6 +99,16 @@ class PortTests(PortCase):
         self.run_reactor()
         self.wait(10)
         self.assertEqual(([], 0), (self.repeated, len(self.port.reservations)))
+
+    def test_reservations_alone_never_end_a_stalled_client(self):
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", HUGE_BYTES)
+        self.port.connections_max = None
+        stalled = self.start_download()
+        for _ in range(3):
+            self.send(self.connect(), CALL)
+            self.application.requests.pop().reserve(HUGE_BYTES, None)
+        self.wait(2 * STALL_SECONDS)
+        self.finish_download(stalled)
 
     def test_waiting_read_is_repeated_while_the_port_drains(self):
         client = self.start_waiting_read()

@@ -7,7 +7,7 @@ Bounds the memory of responses that clients have not read, without I/O.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, TypeVar
 
 from twistedetcd.protocols.grpc.calls import Call
@@ -138,7 +138,7 @@ class PortResponseBuffers:
 
     def __init__(self) -> None:
         # Only `check` frees anything, so there is no limit for an owner that never calls it.
-        self.budget: Budget[ResponseBuffers | ConnectionBacklog] = Budget(sys.maxsize)
+        self.budget: Budget[Hashable] = Budget(sys.maxsize)
         self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
     def check(
@@ -175,7 +175,7 @@ class PortResponseBuffers:
         """Return whether a response fits."""
         return is_ordinary(length) or not self.budget.is_full
 
-    def admit(self, connection: ResponseBuffers | ConnectionBacklog, length: int) -> None:
+    def admit(self, connection: Hashable, length: int) -> None:
         """Count a response before the next `check`, so that not all connections take the same free space."""
         if length > OVERLOAD_CONNECTION_UNREAD_MAX:
             self.budget.hold(connection, self.budget.held.get(connection, 0) + length)

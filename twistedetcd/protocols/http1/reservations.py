@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from twisted.logger import Logger
 
-from twistedetcd.protocols.grpc.response_buffers import ConnectionBacklog, PortResponseBuffers, is_ordinary
+from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers, is_ordinary
 from twistedetcd.protocols.http1.connections import ServedConnection
 
 ENCODING_FACTOR = 3
@@ -31,7 +31,7 @@ class Reservations:
 
     Args:
         buffers: The port's limit.
-        on_use: Called for each response.  The owner must then check the limit and `resume_reads` regularly.
+        on_use: Called for each response.  The owner must then check the limit regularly, and call `on_check`.
     """
 
     _log = Logger()
@@ -39,7 +39,7 @@ class Reservations:
     def __init__(self, buffers: PortResponseBuffers, on_use: Callable[[], None]) -> None:
         self._buffers = buffers
         self._on_use = on_use
-        self._reserved: dict[ServedConnection, ConnectionBacklog] = {}
+        self._reserved: dict[ServedConnection, int] = {}
         self._waiting: OrderedDict[ServedConnection, _WaitingRead] = OrderedDict()
         self._had_last_turn = False
 
@@ -58,26 +58,26 @@ class Reservations:
         return True
 
     def _hold(self, connection: ServedConnection, length: int) -> None:
-        backlog = self._reserved.setdefault(connection, ConnectionBacklog(connection.abortConnection))
-        self._buffers.admit(backlog, ENCODING_FACTOR * length - backlog.bytes)
-        backlog.bytes = ENCODING_FACTOR * length
+        held_bytes = ENCODING_FACTOR * length
+        self._buffers.admit(self, held_bytes - self._reserved.get(connection, 0))
+        self._reserved[connection] = held_bytes
 
     def discard(self, connection: ServedConnection) -> None:
         """Record that a connection's response is in its transport, or will never be."""
         self._reserved.pop(connection, None)
         self._waiting.pop(connection, None)
 
-    def measure(self) -> list[ConnectionBacklog]:
-        """Return what each response holds.  None counts as stalled, because its client cannot read it yet."""
-        return list(self._reserved.values())
-
-    def resume_reads(self, has_waiting_grpc_calls: bool) -> None:
+    def on_check(self, has_waiting_grpc_calls: bool) -> None:
         """
-        Execute the waiting reads, oldest first, as far as there is space.
+        Add the reservations to the port's new count, and execute the oldest waiting reads that fit.
 
-        gRPC calls get only the space that this leaves.  While some wait, the two protocols therefore take
+        They are added only after the check, so that they delay reads but never make it end a stalled
+        client.  Their memory is free again as soon as their own clients read.
+
+        gRPC calls get only the space that the reads leave.  While some wait, the two protocols therefore take
         turns, so that neither can starve the other.
         """
+        self._buffers.admit(self, sum(self._reserved.values()))
         if self._buffers.budget.is_full:
             return
         self._had_last_turn = not (has_waiting_grpc_calls and self._had_last_turn)
