@@ -325,7 +325,8 @@ class ClientPortFactory(Factory):
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
         backlogs = self.blocked_connections.measure(now)
         try:
-            self.buffers.responses.check([connection.grpc.response_buffers for connection in awake], backlogs)
+            grpc_buffers = [connection.grpc.response_buffers for connection in awake]
+            self.buffers.responses.check(grpc_buffers, backlogs, self.reservations.waiting_bytes)
         except Exception:  # the stream has ended nevertheless
             self._log.failure("handler failed when its stalled stream was ended")
         for connection in awake:

@@ -100,6 +100,11 @@ class PortTests(PortCase):
         self.wait(10)
         self.assertEqual(([], 0), (self.repeated, len(self.port.reservations)))
 
+    def test_stalled_clients_make_way_for_all_waiting_reads_at_once(self):
+        self.start_waiting_read()
+        self.wait(STALL_SECONDS + 1)
+        self.assertEqual([True, True], [client.socket.was_reset for client in self.stalled])
+
     def test_reservations_alone_never_end_a_stalled_client(self):
         self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", HUGE_BYTES)
         self.port.connections_max = None

@@ -142,9 +142,20 @@ class PortResponseBuffers:
         self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
     def check(
-        self, connections: Sequence[ResponseBuffers], http1_backlogs: Sequence[ConnectionBacklog] = ()
+        self,
+        connections: Sequence[ResponseBuffers],
+        http1_backlogs: Sequence[ConnectionBacklog] = (),
+        http1_waiting_bytes: int = 0,
     ) -> None:
-        """Add up the unread responses, and end stalled streams and connections if there are too many."""
+        """
+        Add up the unread responses, and end stalled streams and connections if there are too many.
+
+        Args:
+            connections: The gRPC connections.
+            http1_backlogs: The unread output of the HTTP/1.1 connections.
+            http1_waiting_bytes: What their waiting reads need.  It is freed all at once, because encoding
+                makes a read slow to replace a stalled response.  One by one, a queue would take minutes.
+        """
         budget = self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
         for connection in connections:
             budget.hold(connection, connection.unread_response_bytes())
@@ -165,7 +176,7 @@ class PortResponseBuffers:
             stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
             stalled = [stream for connection in connections for stream in connection.stalled_streams()]
             stalled += [(one, one) for one in http1_backlogs if one.may_be_ended]
-            for stream in choose_streams_to_end(stalled, excess_bytes):
+            for stream in choose_streams_to_end(stalled, excess_bytes + http1_waiting_bytes):
                 if isinstance(stream, ConnectionBacklog):
                     stream.end()
                 else:

@@ -46,6 +46,11 @@ class Reservations:
     def __len__(self) -> int:
         return len(self._reserved) + len(self._waiting)
 
+    @property
+    def waiting_bytes(self) -> int:
+        """The size of the responses that wait."""
+        return sum(read.length for read in self._waiting.values())
+
     def reserve(self, connection: ServedConnection, length: int, again: Callable[[], object] | None) -> bool:
         """Return whether a response may be encoded now.  If not, ``again`` is called once there is space."""
         self._on_use()

@@ -129,11 +129,15 @@ class JSONCall(NonGRPCCall):
     # Responses.
 
     def reply(self, message: bytes) -> None:
+        self.reply_in_parts((message,))
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
         again, self.again = self.again, None  # it refers to this call
-        if self.done or (
-            len(message) >= SMALL_MESSAGE_BYTES_MAX and not self._reserve_buffer(message, again)
-        ):
+        length = sum(map(len, parts))
+        if self.done or (length >= SMALL_MESSAGE_BYTES_MAX and not self._reserve_buffer(length, again)):
             return
+        # Only now, or a burst of postponed reads would block the reactor with copies that nothing uses.
+        message = b"".join(parts)
         if len(message) <= JSON_SLICE_BYTES:
             self._send_complete_response(200, encode(self._parse_protobuf_response(message)))
         else:
@@ -144,9 +148,9 @@ class JSONCall(NonGRPCCall):
             encoding.addCallback(lambda chunks: self._send_complete_response(200, b"".join(chunks)))
             encoding.addErrback(self._on_json_encoding_failed)
 
-    def _reserve_buffer(self, message: bytes, again: Callable[[], object] | None) -> bool:
+    def _reserve_buffer(self, length: int, again: Callable[[], object] | None) -> bool:
         """Reserve space for a response, or else postpone or fail the call."""
-        reservation = self._http_request.reserve(len(message), again)
+        reservation = self._http_request.reserve(length, again)
         if reservation is Reservation.REFUSED:
             self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
         return reservation is Reservation.MADE
