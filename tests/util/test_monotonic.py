@@ -7,7 +7,9 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from twisted.internet import reactor as global_reactor
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
@@ -25,16 +27,40 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from twistedetcd.util import monotonic
 from twistedetcd.util.call_heap import STALE_HEAP_ENTRIES_MAX
 from twistedetcd.util.monotonic import (
     TIMER_OVERDUE_SECONDS,
     WATCHDOG_INTERVAL_SECONDS,
     MonotonicTimers,
     monotonic_reactor,
+    seconds_since_boot,
 )
 
 HOUR = 3600.0
 reactor: Any = global_reactor
+
+
+class SecondsSinceBootTests(SynchronousTestCase):
+    AWAKE_SECONDS = 5.0
+
+    def read_clock(self, platform: str, **clocks: float) -> float:
+        """Return the seconds since boot on a platform whose `time` module has clocks with these readings."""
+        module = SimpleNamespace(monotonic=lambda: self.AWAKE_SECONDS, clock_gettime=clocks.__getitem__)
+        vars(module).update({name: name for name in clocks})
+        with mock.patch.multiple(monotonic, time=module, sys=SimpleNamespace(platform=platform)):
+            return seconds_since_boot()
+
+    def test_sleep_counts_on_linux(self) -> None:
+        seconds = self.read_clock("linux", CLOCK_BOOTTIME=HOUR, CLOCK_MONOTONIC_RAW=self.AWAKE_SECONDS)
+        self.assertEqual(HOUR, seconds)
+
+    def test_sleep_counts_on_macos(self) -> None:
+        seconds = self.read_clock("darwin", CLOCK_MONOTONIC_RAW=HOUR, CLOCK_UPTIME_RAW=self.AWAKE_SECONDS)
+        self.assertEqual(HOUR, seconds)
+
+    def test_system_without_such_a_clock_uses_the_monotonic_one(self) -> None:
+        self.assertEqual(self.AWAKE_SECONDS, self.read_clock("win32"))
 
 
 class WallClockReactor(Clock):

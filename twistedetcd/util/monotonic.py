@@ -34,10 +34,12 @@ def seconds_since_boot() -> float:
     """
     Return the seconds since the machine booted.
 
-    Unlike Linux's monotonic clock, this includes time spent suspended.  Use it for deadlines that must not
-    expire later here than on other machines.
+    Unlike `time.monotonic` on Linux and macOS, this includes time spent suspended.  Use it for deadlines that
+    must not expire later here than on other machines.
     """
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+    # Linux has a CLOCK_MONOTONIC_RAW too, but only Apple's keeps counting while the machine sleeps.
+    clock = getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+    return time.monotonic() if clock is None else time.clock_gettime(clock)
 
 
 class AsyncioWakeup:
