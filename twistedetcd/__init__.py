@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from twistedetcd._moved import MovedModuleFinder
+from twistedetcd.util.windows import reject_windows
 
 __version__ = "0.9.0"
 __all__ = []  # extended below, so that pydoctor documents each name in its own module
@@ -41,6 +42,8 @@ else:
     def __getattr__(name):
         if name in _LAZY_SUBMODULE_PATHS:
             return import_module(f"{__name__}.{_LAZY_SUBMODULE_PATHS[name]}")
+        if name == "EtcdService":
+            reject_windows(ImportError)
         if name in _MODULE_BY_EXPORTED_NAME:
             return getattr(import_module(f"{__name__}.{_MODULE_BY_EXPORTED_NAME[name]}"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -7,10 +7,12 @@ import os
 import signal
 
 from twistedetcd.cli.broken_libraries import report_broken_libraries
+from twistedetcd.util.windows import reject_windows
 
 
 def main() -> None:
     """Run `twistedetcd.tap.main`, and exit on SIGTERM or SIGINT during startup even as PID 1."""
+    reject_windows(SystemExit)
     if os.getpid() == 1:
         # The kernel discards a signal for which PID 1 has no handler, and the reactor installs its own only
         # after the store is open.  Until then, exit as abruptly as the signal would end any other process.

@@ -9,6 +9,7 @@ from twisted.application.service import ServiceMaker
 from twistedetcd.cli.broken_libraries import report_broken_libraries
 from twistedetcd.interfaces import IBackendFactory, IPeerTransportFactory, IWALFactory
 from twistedetcd.util.lazy_plugin import LazyPlugin
+from twistedetcd.util.windows import reject_windows
 
 
 class _ServerMaker(ServiceMaker):
@@ -16,6 +17,7 @@ class _ServerMaker(ServiceMaker):
     def options(self):
         """The class of the options, which ``twistd`` asks for only if this is its command."""
         report_broken_libraries()
+        reject_windows(SystemExit)
         return super().options
 
 

@@ -18,6 +18,7 @@ from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, MemberError, MemberRemovedError
 from twistedetcd.failures import is_system_error
 from twistedetcd.util.timer import Countdown
+from twistedetcd.util.windows import reject_windows
 
 _ADVICE_BY_STARTUP_STEP = {
     "discovery": "waiting for the discovery service; check that it is reachable and that all members started",
@@ -83,6 +84,7 @@ class EmbeddedMember:
             raise TypeError("pass either a Config or options, not both")
         if green_thread_library() is not None:
             raise MemberError(NEEDS_REAL_THREADS_MESSAGE)
+        reject_windows(ImportError)
         from twistedetcd.service import EtcdService  # programs that only connect do not load the server
 
         try:

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 import pytest
 
+from twistedetcd.util.windows import reject_windows
+
 if TYPE_CHECKING:
     from twistedetcd.config.options import Options
     from twistedetcd.sync import Member
@@ -28,6 +30,7 @@ def etcd_cluster() -> Iterator[Any]:
 
     The factory takes the constructor's arguments: ``etcd_cluster(members=3)``.
     """
+    reject_windows(ImportError)
     from twistedetcd.testing.cluster import SimulatedCluster
 
     made: list[SimulatedCluster] = []

@@ -20,6 +20,7 @@ from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.errors import EtcdError
 from twistedetcd.util.secret_keys import hide_secret_keys
+from twistedetcd.util.windows import explaining_missing_unix_modules
 
 GC_ALLOCATION_THRESHOLD = 100_000
 """Garbage collector threshold, high enough that imports (which leave no garbage) trigger no collection."""
@@ -33,7 +34,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     program = os.path.basename(sys.argv[0])
     output, errors = Output(_open_standard_stream(1)), Output(_open_standard_stream(2))
-    with exit_on_broken_pipe():
+    with exit_on_broken_pipe(), explaining_missing_unix_modules(lambda text: SystemExit(f"Error: {text}")):
         status = run(sys.argv[1:], program, os.environ, output, errors, ProcessRuntime())
     # Output is already flushed.  Interpreter shutdown would take a fifth of most commands' run time.
     os._exit(status)

@@ -24,6 +24,7 @@ from twistedetcd.cli.utl.printing import OUTPUT_FORMATS
 from twistedetcd.cli.utl.waiting import COMMANDS_THAT_WAIT, retry_while_locked
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.util.secret_keys import has_secret_key
+from twistedetcd.util.windows import explaining_missing_unix_modules
 
 _GC_ALLOCATION_THRESHOLD = 100_000
 """High enough that imports and the records of a store, which leave no garbage, trigger few collections."""
@@ -34,7 +35,7 @@ def main() -> None:
     report_broken_libraries()
     if hasattr(gc, "set_threshold"):  # missing on PyPy
         gc.set_threshold(_GC_ALLOCATION_THRESHOLD)
-    with exit_on_broken_pipe():
+    with exit_on_broken_pipe(), explaining_missing_unix_modules(lambda text: SystemExit(f"Error: {text}")):
         status = run(sys.argv[1:], os.path.basename(sys.argv[0]))
     if hasattr(gc, "freeze"):
         gc.freeze()  # The command has closed its files, so the exit need not search for garbage.
