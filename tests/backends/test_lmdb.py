@@ -462,6 +462,29 @@ class ReservationTests(SynchronousTestCase):
         self.assertGreaterEqual(self.open().environment.info()["map_size"], self.full_bytes * 5 // 4)
 
 
+class DriveCacheTests(SynchronousTestCase):
+    """On macOS, older versions of LMDB leave a commit in the drive's cache."""
+
+    def count_own_syncs(self, platform: str, version: tuple[int, int, int]) -> int:
+        """Open a store and write one batch."""
+        os.mkdir(directory := self.mktemp())
+        with (
+            mock.patch.object(sys, "platform", platform),
+            mock.patch.object(lmdb, "version", return_value=version),
+            mock.patch.object(lmdb_backend, "sync_data") as sync,
+            closing(LMDBBackend(directory)) as backend,
+        ):
+            backend.write({TEST_BUCKET_NAME: {b"a": b"1"}})
+        return sync.call_count
+
+    def test_commits_of_an_older_version_are_flushed(self) -> None:
+        self.assertEqual(2, self.count_own_syncs("darwin", (0, 9, 35)))
+
+    def test_commits_that_are_already_durable_are_not_flushed_again(self) -> None:
+        self.assertEqual(0, self.count_own_syncs("darwin", (0, 9, 36)))
+        self.assertEqual(0, self.count_own_syncs("linux", (0, 9, 35)))
+
+
 class BulkLoadTests(SynchronousTestCase):
     """A snapshot's store is filled without waiting for each sync."""
 
@@ -483,7 +506,7 @@ class BulkLoadTests(SynchronousTestCase):
     def test_failure_of_any_one_background_sync_fails_the_load(self) -> None:
         chunks = stream_of(random_store(Random(1), 100))
         with (
-            mock.patch.object(lmdb_backend, "sync_descriptor") as sync,
+            mock.patch.object(lmdb_backend, "sync_data") as sync,
             closing(LMDBBackend(self.directory)) as backend,
         ):
             load(chunks, backend=backend)
@@ -491,7 +514,7 @@ class BulkLoadTests(SynchronousTestCase):
         for failing in (0, sync.call_count - 1):
             outcomes = [OSError(5, "lost") if call == failing else None for call in range(sync.call_count)]
             with (
-                mock.patch.object(lmdb_backend, "sync_descriptor", side_effect=outcomes),
+                mock.patch.object(lmdb_backend, "sync_data", side_effect=outcomes),
                 closing(LMDBBackend(self.directory, file_name=f"failing-{failing}")) as backend,
             ):
                 self.assertRaises(BackendError, load, chunks, backend=backend)

@@ -53,11 +53,12 @@ class LocalFilesTests(SynchronousTestCase):
     def test_io_errors_include_the_file_path(self) -> None:
         file = self.files.open(self.path, create=True)
         self.addCleanup(file.close)
+        directory = os.path.abspath(self.directory)
         for name, call, path in (
             ("os.pwrite", lambda: file.write(0, b"x"), self.path),
             ("os.ftruncate", lambda: file.truncate(0), self.path),
-            ("os.fdatasync", file.sync, self.path),
-            ("os.fsync", lambda: self.files.sync_directory(self.directory), self.directory),
+            ("twistedetcd.files.local.sync_data", file.sync, self.path),
+            ("twistedetcd.util.fsync.sync_file", lambda: self.files.sync_directory(directory), directory),
         ):
             refuse = mock.Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
             with mock.patch(name, refuse), self.assertRaises(OSError) as caught:

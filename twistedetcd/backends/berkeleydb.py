@@ -34,6 +34,7 @@ from twistedetcd.interfaces import (
     IReadTransaction,
     PluginOption,
 )
+from twistedetcd.util.fsync import sync_file
 
 try:
     from berkeleydb import db
@@ -310,7 +311,7 @@ def _prepare_environment_directory(home: str) -> None:
             continue
         descriptor = os.open(os.path.join(home, name), os.O_RDWR)
         try:
-            os.fsync(descriptor)
+            sync_file(descriptor)
             if hasattr(os, "posix_fadvise"):
                 os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:

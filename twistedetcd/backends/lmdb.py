@@ -31,7 +31,6 @@ from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.backends.prefetch import IPrefetchingReadTransaction
 from twistedetcd.errors import BackendError
-from twistedetcd.files.local import sync_descriptor
 from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import (
     Batch,
@@ -41,6 +40,7 @@ from twistedetcd.interfaces import (
     IReadTransaction,
     PluginOption,
 )
+from twistedetcd.util.fsync import sync_data
 
 DEFAULT_MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
 MAP_BYTES_MIN = 1 << 20
@@ -51,6 +51,7 @@ _LOW_DISK_THRESHOLD_BYTES = 64 * 1024 * 1024  # the maximum batch size
 _PREFETCH_STEP_BYTES = 128 * 1024  # a range prefetches each time that it has read this much
 _RECORD_OVERHEAD_BYTES = 32  # approximately a key and its header
 _PREFETCH_KEYS_MIN = 16
+_FIRST_VERSION_WITH_FULL_SYNC = (0, 9, 36)  # of the C library; it uses F_FULLFSYNC for the meta page too
 LMDB_FILE_NAME = "db.lmdb"
 """The name of a new data file.  An LMDB file named `DATABASE_FILE` takes precedence."""
 _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
@@ -274,6 +275,7 @@ class LMDBBackend:
                 self._bucket_handles[name] = _BucketHandle(self.environment.open_db(name, create=False), -1)
             if not read_only:
                 self._force_durable_commit()
+                self._flush_drive_cache()
             with self.environment.begin() as transaction:
                 self._bucket_page_count = self._count_bucket_pages(transaction)
         except (lmdb.Error, OSError) as error:
@@ -298,6 +300,11 @@ class LMDBBackend:
                 if cursor.first() and cursor.key():  # An empty key is damage, which the checksum finds.
                     cursor.put(cursor.key(), cursor.value())
                     return
+
+    def _flush_drive_cache(self) -> None:
+        """Make the last commit durable on macOS, if this version of LMDB leaves it in the drive's cache."""
+        if sys.platform == "darwin" and lmdb.version() < _FIRST_VERSION_WITH_FULL_SYNC:
+            sync_data(self._descriptor)
 
     def _pad_short_file(self, path: str, read_only: bool) -> None:
         """
@@ -330,6 +337,8 @@ class LMDBBackend:
                 self._commit(batch)
             if self._background_sync is not None:
                 self._background_sync.after_write()
+            else:
+                self._flush_drive_cache()
         except (lmdb.Error, OSError) as error:
             raise self._translate_error("write to", error, _low_disk_space_hint(error, self.path)) from error
 
@@ -370,7 +379,7 @@ class LMDBBackend:
     def begin_bulk_load(self) -> None:
         self.environment.close()  # The binding cannot change the flags of an open environment.
         self._open_environment(sync=False)
-        self._background_sync = BackgroundSync(partial(sync_descriptor, self._descriptor))
+        self._background_sync = BackgroundSync(partial(sync_data, self._descriptor))
 
     def end_bulk_load(self) -> None:
         assert self._background_sync is not None, "no bulk load has begun"

@@ -20,6 +20,7 @@ from twistedetcd.errors import BackupError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
+from twistedetcd.util.fsync import sync_file
 
 if TYPE_CHECKING:
     from twistedetcd.backup.encryption.keys import BackupKeys
@@ -188,7 +189,7 @@ class DirectoryTarget:
             with adding_path_to_errors(str(path)), create_private_file(partial) as file:
                 shutil.copyfileobj(content, file, CHUNK_BYTES)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
                 if hasattr(os, "posix_fadvise"):  # so that verification reads the disk, not the page cache
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             partial.replace(path)

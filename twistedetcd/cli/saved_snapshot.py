@@ -7,8 +7,9 @@ import os
 from collections.abc import Callable
 
 from twistedetcd.files.local import LocalFiles
+from twistedetcd.util.fsync import UNSUPPORTED_ERRNOS
 
-_CANNOT_SYNC_ERRNOS = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS}
+_CANNOT_SYNC_ERRNOS = UNSUPPORTED_ERRNOS | {errno.EACCES, errno.EPERM}
 """The directory may not be opened, or its file system cannot sync directories.  No write has failed."""
 
 
@@ -18,9 +19,9 @@ def sync_snapshot_directory(path: str, print_notice: Callable[[str], None]) -> N
     try:
         LocalFiles().sync_directory(directory)
     except OSError as error:
-        if error.errno not in _CANNOT_SYNC_ERRNOS:
+        if error.errno is None or error.errno not in _CANNOT_SYNC_ERRNOS:
             raise
         print_notice(
-            f"Warning: could not sync the directory {directory}: {error.strerror}. "
+            f"Warning: could not sync the directory {directory}: {os.strerror(error.errno)}. "
             "The snapshot is complete, but a power failure could still lose it."
         )

@@ -18,6 +18,7 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.auth_pb2 import Permission
+from twistedetcd.util.fsync import sync_directory, sync_file
 
 CLUSTER_SERVICE, MAINTENANCE_SERVICE, AUTH_SERVICE = (
     "/etcdserverpb.Cluster/",
@@ -61,7 +62,7 @@ class AdminClient:
             digest.update(data[: -digest.digest_size])
             tail = data[-digest.digest_size :]
             if file.write(response.blob) > file.tell() % FSYNC_INTERVAL_BYTES:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
 
         with NamedTemporaryFile(dir=path.parent, prefix=path.name, suffix=".part", delete=False) as file:
             try:
@@ -73,16 +74,12 @@ class AdminClient:
                         Code.DATA_LOSS, "the snapshot does not match its checksum; download it again"
                     )
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
                 os.replace(file.name, path)
             except BaseException:
                 os.unlink(file.name)
                 raise
-        directory = os.open(path.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_directory(path.parent)
 
     def members(self) -> Deferred[list[rpc.Member]]:
         """Return the cluster's members."""

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from zope.interface import implementer
 
 from twistedetcd.interfaces import IFile, IFiles
+from twistedetcd.util.fsync import sync_data, sync_directory
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
@@ -79,7 +80,7 @@ class LocalFile:
 
     def sync(self) -> None:
         try:
-            sync_descriptor(self._descriptor)
+            sync_data(self._descriptor)
         except OSError as error:
             error.filename = self.name
             raise
@@ -104,21 +105,6 @@ class LocalFile:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
-
-
-def sync_descriptor(descriptor: int) -> None:
-    """
-    Flush a file to stable storage.
-
-    ``fdatasync`` covers the file size but skips timestamps.  macOS lacks it, and needs ``F_FULLFSYNC`` to
-    flush the drive's cache (see its fsync(2)).
-    """
-    if hasattr(os, "fdatasync"):
-        os.fdatasync(descriptor)
-    elif hasattr(fcntl, "F_FULLFSYNC"):
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    else:
-        os.fsync(descriptor)
 
 
 @implementer(IFiles)
@@ -171,13 +157,7 @@ class LocalFiles:
             return
 
     def sync_directory(self, path: str) -> None:
-        path = path or os.curdir  # `os.path.dirname` of a relative name
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            with adding_path_to_errors(path):
-                os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_directory(path)
 
     def free_space(self, directory: str) -> int | None:
         """Return the bytes available in a directory, which need not exist yet, or `None` if unknown."""

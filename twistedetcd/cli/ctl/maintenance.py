@@ -22,6 +22,7 @@ from twistedetcd.pb.rpc_pb2 import (
     SnapshotRequest,
     SnapshotResponse,
 )
+from twistedetcd.util.fsync import sync_file
 
 _DOWNGRADE_ACTIONS = {
     "validate": DowngradeRequest.VALIDATE,
@@ -136,7 +137,7 @@ async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> st
     if size % _SNAPSHOT_ALIGNMENT_BYTES != _SHA256_DIGEST_BYTES:
         raise CommandError(f"sha256 checksum not found [bytes: {size}]", EXIT_INTERRUPTED)
     target.flush()
-    os.fsync(target.fileno())
+    sync_file(target.fileno())
     report(1.0)
     return version
 

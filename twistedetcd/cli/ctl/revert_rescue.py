@@ -8,7 +8,6 @@ failing any write, and the process can be killed at any moment, so it saves them
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -23,6 +22,7 @@ from twistedetcd.client.inspection.revert import PlanExecution
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.errors import EtcdError, NoSpaceError
 from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.util.fsync import sync_file
 
 RETRY_SECONDS_MAX = 600.0
 """Twice the five minutes of history that a self-managing member keeps before it compacts for space."""
@@ -149,7 +149,7 @@ class RescuedExecution:
                 file.writelines(map(format_record, records))
                 file.write(END_LINE)
                 file.flush()
-                os.fsync(descriptor)
+                sync_file(descriptor)
             return path.replace(self._dump_path or path)
         except OSError:
             path.unlink()

@@ -39,6 +39,7 @@ from twistedetcd.schema import META, STORAGE_VERSION
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
+from twistedetcd.util.fsync import sync_file
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import decode_metadata
 
@@ -292,4 +293,4 @@ def write_bbolt_file(
         if with_digest:
             file.write(digest.digest())
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
