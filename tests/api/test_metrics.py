@@ -6,11 +6,13 @@ import gzip
 import re
 from math import inf
 from types import SimpleNamespace
+from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.http_case import HTTPCase
 from tests.api.metric_samples import samples
+from tests.descriptors import HAS_PROC
 from tests.server.harness import MemberHarness
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.calls import label
@@ -73,6 +75,7 @@ class MetricsTests(SynchronousTestCase):
         self.assertEqual("# HELP a Since 1.0", lines[0])
         self.assertEqual([f'a{{v="3.0"}} {value}' for value in ("10", "-1", "1.05", "2e+06")], lines[2:])
 
+    @skipUnless(HAS_PROC, "needs /proc, from which the process metrics are read")
     def test_process_memory_cpu_and_descriptor_metrics_are_exported(self) -> None:
         found = samples(self.metrics.text())
         for name in (

@@ -1,6 +1,7 @@
 """A backend with damaged files reports damage or is unaffected; it never crashes, hangs or loses records."""
 
 import errno
+import re
 import shutil
 import struct
 from contextlib import closing
@@ -12,6 +13,7 @@ from unittest import mock
 import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.backends.pages import LMDB_PAGE_BYTES
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb_damage import is_caused_by_damage
 from twistedetcd.backends.berkeleydb_salvage import RecordSalvager
@@ -20,8 +22,6 @@ from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
 from twistedetcd.backends.lmdb_pages import PageReader
 from twistedetcd.errors import BackendError, DataDamagedError
 from twistedetcd.schema import CONSISTENT_INDEX, KEY, META
-
-PAGE_BYTES = 4096
 
 
 class DamageTestsMixin:
@@ -35,12 +35,12 @@ class DamageTestsMixin:
         with closing(ChecksummedBackend(self.open(self.intact), "")) as backend:
             backend.verify()
             for batch in range(3):
-                sizes = [9000, 2000] + [200] * 13
+                sizes = [size * self.page_bytes // 4096 for size in [9000, 2000] + [200] * 13]
                 values = {b"%d%0300d" % (batch, n): random.randbytes(size) for n, size in enumerate(sizes)}
                 backend.write({KEY: values, META: {CONSISTENT_INDEX: b"%d" % batch}})
                 self.records |= values
         self.content = (self.intact / self.file_name).read_bytes()
-        self.offsets = range(0, len(self.content), PAGE_BYTES)
+        self.offsets = range(0, len(self.content), self.page_bytes)
 
     def install(self, content):
         shutil.rmtree(self.directory, ignore_errors=True)
@@ -69,8 +69,8 @@ class DamageTestsMixin:
         self.assertFalse(self.is_reported(self.content))
 
     def test_any_zeroed_page_is_reported_unless_it_is_free(self):
-        reported = [at for at in self.offsets if self.is_reported(self.zeroed(at, PAGE_BYTES))]
-        self.assertEqual([0, PAGE_BYTES], reported[:2])
+        reported = [at for at in self.offsets if self.is_reported(self.zeroed(at, self.page_bytes))]
+        self.assertEqual([0, self.page_bytes], reported[:2])
         self.assertGreater(len(reported), len(self.offsets) / 2)
 
     def test_zeros_across_a_page_boundary_are_reported_unless_they_are_harmless(self):
@@ -78,7 +78,14 @@ class DamageTestsMixin:
         self.assertGreater(len(reported), len(self.offsets) / 2)
 
     def test_truncated_file_is_reported(self):
-        for size in (10, 100, PAGE_BYTES, 5000, 2 * PAGE_BYTES, self.offsets[len(self.offsets) // 2]):
+        for size in (
+            10,
+            100,
+            self.page_bytes,
+            5000,
+            2 * self.page_bytes,
+            self.offsets[len(self.offsets) // 2],
+        ):
             self.assertTrue(self.is_reported(self.content[:size]), size)
 
     def salvage(self, content):
@@ -94,8 +101,8 @@ class DamageTestsMixin:
     def test_salvage_skips_only_the_zeroed_page(self):
         counts = []
         for at in self.offsets[2:]:
-            records, skipped = self.salvage(self.zeroed(at, PAGE_BYTES))
-            self.assertLessEqual(skipped, {at // PAGE_BYTES})
+            records, skipped = self.salvage(self.zeroed(at, self.page_bytes))
+            self.assertLessEqual(skipped, {at // self.page_bytes})
             self.assertTrue(skipped or records.keys() == self.records.keys())
             counts.append(len(records))
         self.assertGreater(median(counts), len(self.records) * 3 / 4)
@@ -104,7 +111,7 @@ class DamageTestsMixin:
         random = Random(2)
         for at in self.offsets[2:]:
             content = self.content[: at + 16] + random.randbytes(64) + self.content[at + 80 :]
-            self.assertLess(len(self.salvage(content)[0]), PAGE_BYTES)
+            self.assertLess(len(self.salvage(content)[0]), self.page_bytes)
 
     def assert_not_damage(self):
         error = self.assertRaises(BackendError, self.open, self.directory)
@@ -118,6 +125,7 @@ class DamageTestsMixin:
 
 class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
     file_name = LMDB_FILE_NAME
+    page_bytes = LMDB_PAGE_BYTES
 
     def open(self, directory):
         return LMDBBackend(str(directory))
@@ -132,7 +140,7 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
 
     def test_newer_format_is_not_damage(self):
         newer_version = bytearray(self.content)
-        newer_version[20] = newer_version[PAGE_BYTES + 20] = 9
+        newer_version[20] = newer_version[self.page_bytes + 20] = 9
         longer_header = bytes(8) + self.content[:-8]
         for content in (newer_version, longer_header):
             self.install(content)
@@ -153,16 +161,16 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
             self.assertRaises(DataDamagedError, self.open, self.directory)
 
     def newest_header(self):
-        return max((0, PAGE_BYTES), key=lambda at: struct.unpack_from("<Q", self.content, at + 144))
+        return max((0, self.page_bytes), key=lambda at: struct.unpack_from("<Q", self.content, at + 144))
 
     def test_another_format_in_only_one_header_is_damage(self):
-        for header in (0, PAGE_BYTES):
+        for header in (0, self.page_bytes):
             self.assertTrue(self.is_reported(self.flipped(header + 20, 3)))
 
     def test_changed_flags_of_a_tree_are_damage(self):
         header = self.newest_header()
         [root] = struct.unpack_from("<Q", self.content, header + 128)
-        bucket = self.content.index(KEY, root * PAGE_BYTES) + len(KEY)
+        bucket = self.content.index(KEY, root * self.page_bytes) + len(KEY)
         for tree in (header + 40, header + 88, bucket):
             for bit in range(1, 7):
                 self.assert_refused_as_damaged(self.flipped(tree + 4, bit))
@@ -198,10 +206,14 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
 
     def test_corruption_that_the_library_reports_is_damage_if_a_record_is_out_of_place(self):
         key = b"1%0300d" % 7
-        node = self.content.rindex(key + self.records[key])
+        # Free pages hold older copies of the record, and their order depends on the page size.
+        nodes = [match.start() for match in re.finditer(re.escape(key + self.records[key]), self.content)]
         overflow_page = self.content.index(self.records[b"1%0300d" % 0]) - 16
-        for at in (node - 8, node - 4, node - 2, overflow_page + 10, overflow_page + 12):
-            content = self.content[:at] + b"\xff\xff" + self.content[at + 2 :]
+        fields = [[node - offset for node in nodes] for offset in (8, 4, 2)]
+        for copies in (*fields, [overflow_page + 10], [overflow_page + 12]):
+            content = bytearray(self.content)
+            for at in copies:
+                content[at : at + 2] = b"\xff\xff"
             error = self.error_after_library_failure(content, lmdb.CorruptedError("MDB_CORRUPTED"))
             self.assertIsInstance(error, DataDamagedError)
 
@@ -238,6 +250,7 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
 class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
     skip = "needs berkeleydb" if berkeleydb.db is None else None
     file_name = berkeleydb.BERKELEYDB_FILE_NAME
+    page_bytes = 4096
 
     def open(self, directory):
         return berkeleydb.BerkeleyDBBackend(str(directory), berkeleydb.CACHE_BYTES_MIN)
@@ -248,7 +261,7 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
     def test_changed_bit_is_reported_unless_it_is_unused(self):
         changed = (
             self.content[:at] + bytes([self.content[at] ^ 1]) + self.content[at + 1 :]
-            for at in range(4000, len(self.content), PAGE_BYTES)
+            for at in range(4000, len(self.content), self.page_bytes)
         )
         self.assertGreater(sum(map(self.is_reported, changed)), len(self.offsets) / 2)
 
@@ -261,7 +274,7 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
         path, panic = str(self.directory / self.file_name), berkeleydb.db.DBRunRecoveryError
         self.install(self.content)
         self.assertFalse(is_caused_by_damage(panic(-30973, "PANIC"), path))
-        self.install(self.zeroed(PAGE_BYTES, PAGE_BYTES))
+        self.install(self.zeroed(self.page_bytes, self.page_bytes))
         self.assertTrue(is_caused_by_damage(panic(-30973, "PANIC"), path))
         for cause in ("Input/output error", "No space left on device", "unsupported log version 99"):
             self.assertFalse(is_caused_by_damage(panic(-30973, f"PANIC: {cause}"), path))
@@ -276,7 +289,7 @@ class LegacyBerkeleyDBDamageTests(BerkeleyDBDamageTests):
         if not (path := directory / self.file_name).exists():
             path.parent.mkdir()
             with closing(berkeleydb.db.DB()) as tree:
-                tree.set_pagesize(PAGE_BYTES)
+                tree.set_pagesize(self.page_bytes)
                 tree.set_flags(berkeleydb.db.DB_CHKSUM)
                 tree.open(str(path), dbtype=berkeleydb.db.DB_BTREE, flags=berkeleydb.db.DB_CREATE)
         return super().open(directory)

@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from pathlib import Path
-from unittest import mock
+from unittest import mock, skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,7 +16,10 @@ from benchmarks.large_store import __main__ as command
 from benchmarks.large_store.monitors import disk_bytes
 from benchmarks.large_store.run import Outcome, find_problems
 from benchmarks.large_store.steps import STEPS, Step
+from tests.descriptors import HAS_PROC
 from tests.tiers import if_long
+
+NEEDS_PROC = "needs /proc, from which the benchmarks read their measurements"
 
 
 class OptionTests(SynchronousTestCase):
@@ -51,6 +54,7 @@ class CheckTests(SynchronousTestCase):
         for server, step in ((OURS, "defragmentation"), ("etcd", "replacement")):
             self.assertEqual(["2 of 9 writes failed"], self.problems(server, step, failed_writes=2))
 
+    @skipUnless(HAS_PROC, NEEDS_PROC)
     def test_disk_use_counts_an_open_file_once_even_if_it_is_deleted(self):
         (directory := Path(self.mktemp()).resolve()).mkdir()
         with (directory / "file").open("wb", buffering=0) as file:
@@ -80,6 +84,7 @@ class RunTests(SynchronousTestCase):
         self.assertEqual(1, self.run_command("--size=1000TB"))
         self.assertIn("GB free", sys.stderr.getvalue())
 
+    @skipUnless(HAS_PROC, NEEDS_PROC)
     def test_a_changed_value_fails_the_step(self):
         def change(cluster):
             cluster.leader().client.call(messages.PUT, messages.put(messages.key(7)))
@@ -89,6 +94,7 @@ class RunTests(SynchronousTestCase):
         self.assertEqual(1, self.run_after_fill(change))
         self.assertIn("failed in compaction: the value of bench/000000000007 differs", sys.stderr.getvalue())
 
+    @skipUnless(HAS_PROC, NEEDS_PROC)
     def test_an_interrupt_under_writes_deletes_the_data_and_reports_the_completed_steps(self):
         def interrupt(cluster):
             with cluster.under_writes(100):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+from unittest import skipUnless
 from unittest.mock import patch
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.descriptors import HAS_PROC
 from twistedetcd.files.descriptors import descriptor_soft_limit, open_descriptor_count
 
 
@@ -15,6 +17,7 @@ class DescriptorTests(SynchronousTestCase):
         with patch("os.listdir", side_effect=OSError(errno.EMFILE, "Too many open files")):
             self.assertEqual(descriptor_soft_limit(), open_descriptor_count())
 
+    @skipUnless(HAS_PROC, "needs /proc, from which the process metrics are read")
     def test_opening_a_file_increases_the_descriptor_count(self) -> None:
         before = open_descriptor_count()
         with open(__file__, "rb"):

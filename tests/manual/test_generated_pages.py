@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 import runpy
+from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.descriptors import HAS_PROC
 from tests.manual import DOCS
 
 METRIC_NAME = re.compile(r'"((?:twistedetcd|etcd|grpc_server|process|promhttp|os)_[a-z_]+)"')
@@ -24,6 +26,7 @@ class GeneratedPageTests(SynchronousTestCase):
     def test_json_api_page_matches_the_route_table(self) -> None:
         self.assert_current("json-api", make_target="json-routes")
 
+    @skipUnless(HAS_PROC, "needs /proc, from which the process metrics are read")
     def test_metrics_page_matches_a_scrape(self) -> None:
         self.assert_current("metrics")
 

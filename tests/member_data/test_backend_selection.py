@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from unittest import mock
+from unittest import mock, skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.examples import install_plugins
+from tests.syncs import syncing_with
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.config.plugins import select_plugin
@@ -40,11 +42,6 @@ def failing_fsync(from_call: int, calls: float = 1) -> Callable[[int], None]:
         FSYNC(descriptor)
 
     return fsync
-
-
-def syncing_with(sync: Callable[[int], None]) -> Any:
-    """Replace the syncs of both files and directories."""
-    return mock.patch.multiple(os, fsync=sync, fdatasync=sync, create=True)
 
 
 class StoreDirectoryCase(SynchronousTestCase):
@@ -228,6 +225,7 @@ class RemovalTests(StoreDirectoryCase):
         remove_inactive_stores(StoreDirectory(self.directory))
         self.assertFalse(self.old.parent.exists())
 
+    @skipUnless(sys.platform == "linux", "needs Linux, whose file leases show that a file is not open")
     def test_disk_space_of_an_unreferenced_old_store_file_is_freed_in_steps(self):
         self.remove()
         self.assertEqual(3, removal.time.sleep.call_count)

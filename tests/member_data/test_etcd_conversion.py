@@ -20,6 +20,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.syncs import syncing_with
 from tests.tiers import LONG
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.backends import berkeleydb
@@ -131,7 +132,7 @@ class ConversionCase(SynchronousTestCase):
 
     def setUp(self):
         self.patch(members, "LogOptions", partial(LogOptions, segment_bytes=4096))
-        self.enterContext(mock.patch.multiple(os, fsync=ignore, fdatasync=ignore, create=True))
+        self.enterContext(syncing_with(ignore))
         self.root = Path(self.mktemp())
         self.addCleanup(shutil.rmtree, self.root)
         self.data = self.root / "data"

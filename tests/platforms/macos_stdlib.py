@@ -9,6 +9,7 @@ import errno
 import fcntl
 import os
 import select
+import selectors
 import shutil
 import signal
 import socket
@@ -102,6 +103,7 @@ def install():
         for name in names.split():
             vars(module).pop(name, None)
     # These modules have already decided to use some of the removed names.
+    selectors.DefaultSelector = selectors.PollSelector
     shutil._USE_CP_COPY_FILE_RANGE = tempfile._O_TMPFILE_WORKS = False
     shutil._copyxattr = lambda *arguments, **keywords: None
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=fcntl_with_full_sync)

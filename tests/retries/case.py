@@ -1,13 +1,13 @@
 """Measures what a loop accumulates while it keeps failing."""
 
 import gc
-import os
 import threading
 from collections import Counter
 from random import Random
 
 from twisted.logger import LogLevel, globalLogPublisher
 
+from tests.descriptors import open_descriptors
 from tests.garbage import stop_collector, take_cycles
 from twistedetcd.testing import simulated_files
 
@@ -134,7 +134,7 @@ class RetryMixin:
 
     def _count_resources(self):
         return Counter(
-            descriptors=len(os.listdir("/dev/fd")),
+            descriptors=len(open_descriptors()),
             threads=threading.active_count(),
             timers=len(self.clock.getDelayedCalls()),
             **self.count_fake_resources(),

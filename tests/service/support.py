@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import os
 import threading
 from collections.abc import Sequence
 from typing import Any
@@ -13,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.trial.unittest import TestCase
 
+from tests.descriptors import open_files
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import (
     Code,
@@ -51,19 +51,6 @@ def config_of(directory: str, *flags: str, name: str = "one", scheme: str = "htt
         listen_client_urls=(f"{scheme}://127.0.0.1:0",),
         listen_peer_urls=("http://127.0.0.1:0",),
     )
-
-
-def open_files(directory: str) -> list[str]:
-    """Return the files below a directory that this process has open."""
-    found = []
-    for descriptor in os.listdir("/proc/self/fd"):
-        try:
-            path = os.readlink(f"/proc/self/fd/{descriptor}")
-        except FileNotFoundError:
-            continue
-        if path.startswith(os.path.abspath(directory)):
-            found.append(path)
-    return found
 
 
 def our_threads() -> list[str]:

@@ -7,8 +7,9 @@ from twisted.application.service import Service
 from twisted.internet.task import deferLater
 
 from tests.certificates import Authority
+from tests.descriptors import open_files
 from tests.logs import captured_logs
-from tests.service.support import ServiceCase, open_files, our_threads, reactor
+from tests.service.support import ServiceCase, our_threads, reactor
 from twistedetcd import Config, EtcdService, aio
 from twistedetcd.client.client import connect
 from twistedetcd.errors import ClientClosedError, StoppedError

@@ -15,6 +15,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.descriptors import open_descriptors
 from tests.interop.servers import free_ports
 from tests.service.support import (
     ServiceCase,
@@ -130,7 +131,7 @@ class LifecycleTests(ServiceCase):
                 yield etcd.stopService()
             self.assert_nothing_left()
             calls = len(reactor.getDelayedCalls())
-            left.add((len(os.listdir("/proc/self/fd")), threading.active_count(), calls))
+            left.add((len(open_descriptors()), threading.active_count(), calls))
         self.assertEqual(1, len(left), left)
 
     @inlineCallbacks

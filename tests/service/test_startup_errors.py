@@ -9,11 +9,11 @@ from typing import Any
 from twisted.internet.defer import inlineCallbacks
 from twisted.logger import LogLevel, formatEvent
 
+from tests.descriptors import open_files
 from tests.logs import captured_logs
 from tests.service.support import (
     ServiceCase,
     config_of,
-    open_files,
     our_threads,
     put,
     reactor,

@@ -5,7 +5,7 @@ import os
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.service.support import open_files
+from tests.descriptors import open_files
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.wal.segments import SegmentPreallocator
 

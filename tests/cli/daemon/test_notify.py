@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import socket
+import sys
 import threading
 
 from twisted.internet.task import Clock
@@ -29,7 +30,8 @@ class Manager:
 
     def __init__(self, path: str) -> None:
         self.path = path if path.startswith("@") else os.path.abspath(path)
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._socket.setblocking(False)
         self._socket.bind("\0" + path[1:] if path.startswith("@") else self.path)
         self.close = self._socket.close
 
@@ -54,6 +56,8 @@ class Manager:
 
 class NotifyCase(SynchronousTestCase):
     """Managers and notifiers."""
+
+    skip = None if sys.platform == "linux" else "needs Linux, the only system with systemd"
 
     def setUp(self) -> None:
         self.clock = Clock()

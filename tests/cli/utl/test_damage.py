@@ -1,12 +1,12 @@
 """No command passes on a damaged store, or gives it a valid checksum."""
 
 import shutil
-from mmap import PAGESIZE
 from pathlib import Path
 
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.trial.unittest import SkipTest
 
+from tests.backends.pages import LMDB_PAGE_BYTES
 from tests.cli.ctl import CtlCase
 from tests.cli.utl.support import UtlCase
 from tests.service.support import put
@@ -121,7 +121,7 @@ class DamagedStoreTests(UtlCase):
         self.assertEqual(intact.replace('"v29"', '"v28"'), self.salvage(self.directory))
 
     def test_salvage_fails_if_nothing_is_readable(self):
-        for size in (2 * PAGESIZE, 0):
+        for size in (2 * LMDB_PAGE_BYTES, 0):
             self.store.write_bytes(self.store.read_bytes()[:size])
             self.assertIn(
                 "cannot salvage", self.run_expecting_error("dump", self.directory, "k9", "--salvage")
@@ -136,10 +136,10 @@ class DamagedStoreTests(UtlCase):
         self.run_successfully("defrag", f"--data-dir={self.directory}")
         intact = set(self.run_successfully("dump", self.directory, "", "--prefix").splitlines())
         content = self.store.read_bytes()
-        start = content.index(b"<20>") // PAGESIZE * PAGESIZE
-        self.store.write_bytes(content[:start] + bytes(PAGESIZE) + content[start + PAGESIZE :])
+        start = content.index(b"<20>") // LMDB_PAGE_BYTES * LMDB_PAGE_BYTES
+        self.store.write_bytes(content[:start] + bytes(LMDB_PAGE_BYTES) + content[start + LMDB_PAGE_BYTES :])
         lost = intact - set(self.salvage(self.directory).splitlines())
-        self.assertEqual(content[start : start + PAGESIZE].count(b"large"), len(lost))
+        self.assertEqual(content[start : start + LMDB_PAGE_BYTES].count(b"large"), len(lost))
 
     @inlineCallbacks
     def test_online_defragmentation_does_not_hide_damage(self):
