@@ -96,6 +96,8 @@ def fcntl_with_full_sync(file, command, *arguments):
 
 def install():
     """Remove what macOS lacks, add what it has instead, and rename the platform."""
+    if "mypy" in map(os.path.basename, sys.orig_argv):
+        return  # Its wheel was compiled without the branches for other platforms.
     for name in MODULES_WITH_NATIVE_CODE.split():
         import_module(name)
     sysconfig.get_config_vars()  # It reads a file that is named after the platform.

@@ -130,13 +130,14 @@ class DamagedStoreTests(UtlCase):
     @inlineCallbacks
     def test_salvage_loses_only_the_records_of_a_zeroed_page(self):
         etcd = yield self.started()
-        for number in range(40):
+        count = LMDB_PAGE_BYTES // 100  # several pages, so that the middle one holds no other keys
+        for number in range(count):
             yield put(etcd, b"large%d" % number, b"<%d>" % number * 100)
         yield etcd.stopService()
         self.run_successfully("defrag", f"--data-dir={self.directory}")
         intact = set(self.run_successfully("dump", self.directory, "", "--prefix").splitlines())
         content = self.store.read_bytes()
-        start = content.index(b"<20>") // LMDB_PAGE_BYTES * LMDB_PAGE_BYTES
+        start = content.index(b"<%d>" % (count // 2)) // LMDB_PAGE_BYTES * LMDB_PAGE_BYTES
         self.store.write_bytes(content[:start] + bytes(LMDB_PAGE_BYTES) + content[start + LMDB_PAGE_BYTES :])
         lost = intact - set(self.salvage(self.directory).splitlines())
         self.assertEqual(content[start : start + LMDB_PAGE_BYTES].count(b"large"), len(lost))

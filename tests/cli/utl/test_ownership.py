@@ -41,7 +41,7 @@ class OwnershipTests(BackupCase):
         self.home = Path(mkdtemp())
         self.addCleanup(shutil.rmtree, self.home)
         if not self.has_read_capability():
-            raise SkipTest("needs root, to use CAP_DAC_READ_SEARCH")
+            raise SkipTest("needs root, to use Linux's CAP_DAC_READ_SEARCH")
         super().setUp()
         self.start()
         self.put(wait=0)
