@@ -85,16 +85,25 @@ def write_through_snapshots(members: PlatformMembers) -> Mapping[bytes, int]:
     """Write through all members while each in turn falls behind, and return the acknowledged puts."""
     names = list(members.servers)
     load = Load(members, partial(open_channel, credentials=members[names[0]].credentials))
-    try:
-        for leader, lagging in zip(names, names[1:] + names[:1], strict=True):
-            members.lead(leader)  # Each platform then sends a snapshot too.
-            members.kill(lagging)
-            load.wait_for_more(3 * SNAPSHOT_ENTRIES, *members.live, seconds_max=WAIT_SECONDS_MAX)
-            members.start(lagging)
-            members.wait_for_log(lagging, "applied snapshot")
-            load.wait_for_more(SNAPSHOT_ENTRIES, *names, seconds_max=WAIT_SECONDS_MAX)
-    finally:
-        load.stop()
+    load.stop()
+
+    def write_through_live_members() -> None:
+        # One at a time, because the writers of the native members would swamp the emulated one.
+        for name in members.live:
+            load.write_through(name)
+            try:
+                load.wait_for_more(SNAPSHOT_ENTRIES, name, seconds_max=WAIT_SECONDS_MAX)
+            finally:
+                load.stop()
+
+    for leader, lagging in zip(names, names[1:] + names[:1], strict=True):
+        members.lead(leader)
+        members.kill(lagging)
+        write_through_live_members()
+        members.start(lagging)
+        members.wait_for_log(lagging, "applied snapshot")
+        assert "sent database snapshot" in members[leader].log.read_text(), f"{leader} sent no snapshot"
+    write_through_live_members()
     return load.acknowledged
 
 
@@ -113,4 +122,4 @@ def check_three_platforms(workspace: Workspace) -> str:
         with workspace.log.open("a") as file:
             file.writelines(f"The last run of {log.parent.name}:\n{log.read_text()}" for log in logs)
         members.clean_up()
-    return f"{', '.join(commands)}: {len(acknowledged)} puts over TLS, a snapshot to each, equal hashes"
+    return f"{', '.join(commands)}: {len(acknowledged)} puts over TLS, snapshots both ways, equal hashes"
