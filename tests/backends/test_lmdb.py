@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 import resource
 import subprocess
@@ -407,7 +406,7 @@ class AddressSpaceTests(SynchronousTestCase):
 
 
 class ReservationTests(SynchronousTestCase):
-    """A process without a limit of its own, on a system that refuses mappings above `granted_bytes`."""
+    """A process without a limit, on a system that refuses only LMDB's maps, above `granted_bytes`."""
 
     full_bytes = 64 << 20
     granted_bytes = 1000 * full_bytes
@@ -416,26 +415,18 @@ class ReservationTests(SynchronousTestCase):
         self.directory = self.mktemp()
         os.mkdir(self.directory)
         self.reserved: list[int] = []
-        open_environment, share = lmdb.open, lmdb_backend._address_space_bytes_per_map
-
-        def reserve(size: int, refusal: Exception) -> None:
-            if size > self.granted_bytes:
-                raise refusal
-            self.reserved.append(size)
+        open_environment = lmdb.open
 
         def open_lmdb(path, map_size, **options):
-            reserve(map_size, lmdb.MemoryError("no address space"))
+            if map_size > self.granted_bytes:
+                raise lmdb.MemoryError("no address space")
+            self.reserved.append(map_size)
             return open_environment(path, map_size, **options)
 
-        def map_memory(descriptor, size, **options):
-            reserve(size, OSError("no address space"))
-            return mock.Mock()
-
         self.patch(lmdb, "open", open_lmdb)
-        self.patch(mmap, "mmap", map_memory)
         self.patch(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
         self.patch(lmdb_backend, "DEFAULT_MAP_BYTES", self.full_bytes)
-        self.patch(lmdb_backend, "_address_space_bytes_per_map", share.__wrapped__)  # without its cache
+        self.patch(lmdb_backend, "_first_free_bytes", None)
 
     def open(self) -> LMDBBackend:
         backend = LMDBBackend(self.directory)
@@ -455,6 +446,12 @@ class ReservationTests(SynchronousTestCase):
         backend.write({b"key": {b"a": b"1"}})
         backend.end_bulk_load()
         self.assertEqual({backend.reduced_map_bytes}, set(self.reserved))
+
+    def test_store_that_opens_with_no_map_does_not_shrink_the_map_of_the_next(self):
+        self.granted_bytes = 0
+        self.assertIn("not enough address space", str(self.assertRaises(BackendError, self.open)))
+        self.granted_bytes = 48 << 20
+        self.assertGreaterEqual(self.open().reduced_map_bytes, 14 << 20)
 
     def test_store_that_fills_the_default_map_can_grow_by_a_quarter(self):
         LMDBBackend(self.directory).close()

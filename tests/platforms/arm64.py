@@ -20,7 +20,7 @@ from tests.platforms.runner import BUILD, SetUpError, Workspace
 PYTHON_RELEASE, PYTHON_VERSION, GLIBC_MINOR = "bookworm", "3.11", 36
 PYTHON_PACKAGES = ("python3", "libstdc++6")
 QEMU_RELEASE = "trixie"
-"""Debian 13's QEMU is linked statically.  Debian 12's would use 8 GiB of memory for each of LMDB's maps."""
+"""Debian 13's QEMU is linked statically.  Unlike Debian 12's, it grants LMDB's full map."""
 WHEEL_PLATFORMS = (
     *(f"manylinux_2_{minor}_aarch64" for minor in range(GLIBC_MINOR, 16, -1)),
     "manylinux2014_aarch64",

@@ -77,7 +77,7 @@ class DefragmentationTests(ServiceCase):
         with mock.patch.multiple(
             "twistedetcd.backends.lmdb",
             _is_address_space_unlimited=lambda: False,
-            _address_space_bytes_per_map=lambda: 400 << 20,
+            _address_space_bytes_per_map=lambda free_bytes: 400 << 20,
         ):
             etcd = yield self.started()
             yield etcd.member.defragmentation.run()

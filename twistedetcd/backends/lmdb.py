@@ -8,14 +8,13 @@ and a few read transactions, which are renewed after each batch.
 from __future__ import annotations
 
 import errno
-import mmap
 import os
 import resource
 import struct
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from threading import Lock
 from typing import Any, ClassVar, NamedTuple
 
@@ -483,7 +482,7 @@ def _open_with_default_map(
     Open a store with a map that leaves address space for the heap and for other stores of this process.
 
     The free space is measured only if it may be scarce, because measuring reserves several times the map.
-    Under QEMU 7.2's user mode, each GiB that was ever reserved costs 8 MiB of memory.
+    Under QEMU 7.2's user mode, each GiB that was ever reserved costs megabytes of memory.
 
     Returns:
         The environment, and the size of its map.
@@ -493,7 +492,8 @@ def _open_with_default_map(
         # Systems refuse a map with various errors.  An error with another cause is raised again below.
         with suppress(lmdb.Error):
             return open_with_map(map_size=size), size
-    size = _map_bytes_for(path, min(_address_space_bytes_per_map(), _free_address_space_bytes() * 3 // 5))
+    free_bytes = _free_address_space_bytes(open_with_map)
+    size = _map_bytes_for(path, min(_address_space_bytes_per_map(free_bytes), free_bytes * 3 // 5))
     return open_with_map(map_size=size), size
 
 
@@ -512,31 +512,41 @@ def _map_bytes_for(path: str, wanted_bytes: int) -> int:
     return max(wanted_bytes, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
 
 
-@cache
-def _address_space_bytes_per_map() -> int:
+_first_free_bytes: int | None = None
+
+
+def _address_space_bytes_per_map(free_bytes: int) -> int:
     """
     Return a third of the address space: one each for a store, its defragmented copy, and the heap.
 
-    It is measured once, so that the copy gets as much as the store that it replaces.
+    Only the first measurement counts, so that the copy gets as much as the store that it replaces.
     """
-    return _free_address_space_bytes() // 3
+    global _first_free_bytes
+    _first_free_bytes = _first_free_bytes or free_bytes
+    return _first_free_bytes // 3
 
 
-def _free_address_space_bytes() -> int:
-    """Estimate the largest mapping that the system grants, up to three times `DEFAULT_MAP_BYTES`."""
+def _free_address_space_bytes(open_with_map: Callable[..., lmdb.Environment]) -> int:
+    """
+    Estimate the largest map that the system grants, up to three times `DEFAULT_MAP_BYTES`.
 
-    def is_map_size_refused(size: int) -> bool:
-        try:
-            mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()  # PROT_NONE commits no memory.
-        except OSError:
-            return True
-        return False
+    It opens the store itself, because a mapping of another kind can have another limit.  QEMU 7.2 grants
+    terabytes of anonymous address space, but no shared map that is larger than the machine's memory.
 
+    Raises:
+        lmdb.Error: The store does not open with any map.
+    """
     limit = min(3 * DEFAULT_MAP_BYTES, sys.maxsize)
-    # The steps are coarse because a probe that takes everything makes allocations in other threads fail.
-    while limit > MAP_BYTES_MIN and is_map_size_refused(limit):
-        limit -= limit // 8
-    return limit
+    while True:
+        try:
+            open_with_map(map_size=limit // MAP_BYTES_MIN * MAP_BYTES_MIN).close()
+        except lmdb.Error:
+            # The steps are coarse because a map that takes everything makes other threads' allocations fail.
+            limit -= limit // 8
+            if limit < MAP_BYTES_MIN:
+                raise
+        else:
+            return limit
 
 
 def _database_page_count(stat: lmdb._StatDict) -> int:
