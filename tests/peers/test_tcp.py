@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 from typing import Any
+from unittest import mock
 
 from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import IHalfCloseableProtocol
@@ -102,6 +103,12 @@ class TCPTests(Case):
             if hasattr(socket, name):
                 option = (socket.IPPROTO_TCP, getattr(socket, name), TCP_KEEPALIVE_INTERVAL_SECONDS)
                 self.assertIn(option, sock.options)
+
+    def test_idle_time_before_a_keepalive_probe_is_set_under_its_name_on_macos(self) -> None:
+        darwin_option = 0x10
+        with mock.patch.object(socket, "TCP_KEEPALIVE", darwin_option, create=True):
+            _, _, sock = self.connect_tcp()
+        self.assertIn((socket.IPPROTO_TCP, darwin_option, TCP_KEEPALIVE_INTERVAL_SECONDS), sock.options)
 
     def test_tcp_keepalive_is_enabled_behind_a_protocol_wrapper(self) -> None:
         sock = FakeSocket(1 << 30)

@@ -28,7 +28,7 @@ def enable_tcp_keepalive(transport: Any) -> None:
     transport.setTcpKeepAlive(True)
     while hasattr(transport, "transport"):  # of a wrapper, such as TLS
         transport = transport.transport
-    for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
+    for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):  # macOS has the second for the first
         if hasattr(socket, name):
             option = getattr(socket, name)
             transport.getHandle().setsockopt(socket.IPPROTO_TCP, option, TCP_KEEPALIVE_INTERVAL_SECONDS)
