@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.cli.ctl import CtlCase
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.files.local import LocalFiles
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.backup_pb2 import BackupNowResponse
 
@@ -266,7 +265,7 @@ class MaintenanceTests(StubChannelCase):
         for number, succeeds in ((errno.EACCES, True), (errno.EINVAL, True), (errno.EIO, False)):
             self.stub_responses(Snapshot=[rpc.SnapshotResponse(blob=b"x" * 512 + b"y" * 32)])
             error = OSError(number, os.strerror(number))
-            with mock.patch.object(LocalFiles, "sync_directory", side_effect=error):
+            with mock.patch("twistedetcd.cli.saved_file.sync_directory", side_effect=error):
                 result = self.run_line(f"snapshot save {self.mktemp()}")
             self.assertEqual(succeeds, result.status == 0)
             self.assertEqual(succeeds, "Snapshot saved" in result.output)

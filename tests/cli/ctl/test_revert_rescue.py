@@ -59,6 +59,15 @@ class RescueTests(CtlCase):
         self.assertEqual(["x", "y", "z", "o"], self.values())
         self.assertEqual([], list(self.directory.iterdir()))
 
+    def test_dump_is_kept_with_a_warning_if_its_directory_cannot_be_synced(self):
+        self.outcomes = [None, CorruptError]
+        with mock.patch(
+            "twistedetcd.cli.saved_file.sync_directory", side_effect=OSError(errno.EINVAL, "refused")
+        ):
+            errors = self.run_line(UNDO).errors
+        self.assertIn("The dump is complete, but a power failure could still lose it.", errors)
+        self.assertEqual(1, len(list(self.directory.iterdir())))
+
     def test_write_that_times_out_while_it_waits_for_space_is_retried(self):
         self.outcomes = [None, CallTimeoutError]
         result = self.run_line(UNDO)

@@ -6,7 +6,6 @@ from unittest import mock
 
 from tests.backup.case import BackupCase, utl
 from twistedetcd.cli.utl.digest import verify_sha256_trailer
-from twistedetcd.files.local import LocalFiles
 
 
 class DirectorySyncTests(BackupCase):
@@ -24,7 +23,7 @@ class DirectorySyncTests(BackupCase):
                 if directory == os.path.dirname(path):
                     raise OSError(number, os.strerror(number))
 
-            with mock.patch.object(LocalFiles, "sync_directory", side_effect=sync_directory):
+            with mock.patch("twistedetcd.cli.saved_file.sync_directory", side_effect=sync_directory):
                 errors = utl(*command, path, succeeds=succeeds, stderr=True)
             self.assertIn("Warning: could not sync" if succeeds else "Error: ", errors)
             verify_sha256_trailer(path)

@@ -10,7 +10,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
 from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
-from twistedetcd.cli.saved_snapshot import sync_snapshot_directory
+from twistedetcd.cli.saved_file import sync_parent_directory
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -100,7 +100,7 @@ async def _save_snapshot(ctl: Invocation) -> None:
             error.filename = error.filename or partial  # write errors such as ENOSPC name no file
         os.unlink(partial)
         raise
-    sync_snapshot_directory(path, ctl.print_notice)
+    sync_parent_directory(path, ctl.print_notice)
     ctl.output.write_lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
 
 

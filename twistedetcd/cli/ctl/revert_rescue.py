@@ -17,6 +17,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twistedetcd.cli.ctl.inspection_common import format_key_or_value, pluralize
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError
+from twistedetcd.cli.saved_file import sync_parent_directory
 from twistedetcd.client.inspection.dump import END_LINE, format_record
 from twistedetcd.client.inspection.revert import PlanExecution
 from twistedetcd.client.retry import is_transient_error
@@ -150,10 +151,12 @@ class RescuedExecution:
                 file.write(END_LINE)
                 file.flush()
                 sync_file(descriptor)
-            return path.replace(self._dump_path or path)
+            path = path.replace(self._dump_path or path)
         except OSError:
             path.unlink()
             raise
+        sync_parent_directory(str(path), self._invocation.print_notice, "dump")
+        return path
 
     def _list_pending_deletions(self) -> None:
         keys = [key for key, _, after in self._execution.remaining_plan().writes if after is None]

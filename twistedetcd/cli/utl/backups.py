@@ -26,7 +26,7 @@ from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.saved_snapshot import sync_snapshot_directory
+from twistedetcd.cli.saved_file import sync_parent_directory
 from twistedetcd.cli.utl.backup_choice import choose_history, plan_attempts
 from twistedetcd.cli.utl.backup_list import describe_end
 from twistedetcd.cli.utl.backup_source import BackupSource
@@ -237,7 +237,7 @@ class BackupArchive:
                 with closing(backend.read()) as view:
                     write_bbolt_file(view, path, self._report_progress)
                 os.rename(path, output)
-            sync_snapshot_directory(output, self._source.print_notice)
+            sync_parent_directory(output, self._source.print_notice)
             self._warn_of_reused_revisions(replay.revision, "run `snapshot restore` with")
             self._print_restored_revision(coverage, plan, replay, output)
 

@@ -9,7 +9,7 @@ from contextlib import closing, nullcontext
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.saved_snapshot import sync_snapshot_directory
+from twistedetcd.cli.saved_file import sync_parent_directory
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.stores import (
     open_store_read_only,
@@ -262,7 +262,7 @@ def export_snapshot(
         try:
             write_bbolt_file(view, temporary, progress, store_path=getattr(store.backend, "path", source))
             os.rename(temporary, target)
-            sync_snapshot_directory(target, print_notice)
+            sync_parent_directory(target, print_notice)
             return read_consistent_index(view.get)[0]
         finally:
             view.close()
