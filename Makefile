@@ -272,7 +272,7 @@ $(BIOME)/stamp: | $(VENV)/interop.stamp
 
 # Until something is installed in it, the environment may be one whose Python is too old, so it is checked each time.
 $(BIN)/python: $(if $(wildcard $(VENV)/run.stamp),,FORCE)
-	$(INSTALL) venv $(PYTHON)
+	PYTHON_ORIGIN='$(origin PYTHON)' $(INSTALL) venv $(PYTHON)
 
 FORCE:
 

@@ -97,13 +97,34 @@ fail() {
     exit 1
 }
 
+# Whether the environment has only what venv itself puts there, as after a failed installation.
+is_unused() {
+    [ ! -L "$home" ] && [ -e "$home/pyvenv.cfg" ] || return 1
+    for path in "$home"/* "$home"/.[!.]* "$home"/lib/*/site-packages/*; do
+        case ${path##*/} in
+        bin | include | lib | lib64 | share | pyvenv.cfg | .gitignore | __pycache__) ;;
+        pip | pip-* | setuptools | setuptools-* | pkg_resources | _distutils_hack | distutils-precedence.pth) ;;
+        *) [ ! -e "$path" ] || return 1 ;;
+        esac
+    done
+}
+
 # Creates the environment, unless it works. Takes its Python, or looks for one.
+# PYTHON_ORIGIN is "file" if that Python is only the Makefile's default.
 step_venv() {
     if is_new_enough "$python"; then
-        return
-    elif [ -e "$python" ] && [ ! -e "$home/pyvenv.cfg" ]; then
-        fail "$VENV has no Python 3.11 or later, and is not a virtual environment that can be rebuilt: choose another VENV."
-    elif [ $# -gt 0 ]; then
+        # Its creation may have been interrupted. If this fails too, the first installation says that pip is missing.
+        "$python" -c 'import pip' 2>/dev/null || "$python" -m ensurepip >/dev/null || true
+        [ $# -gt 0 ] && [ "${PYTHON_ORIGIN-}" != file ] || return 0
+        [ "$("$1" --version 2>&1)" != "$("$python" --version)" ] || return 0
+        is_unused || {
+            echo "Keeping $VENV, which has packages for $("$python" --version). To use $1 instead, remove it." >&2
+            return
+        }
+    elif [ -e "$python" ] && ! is_unused; then
+        fail "$VENV has no Python 3.11 or later, but may hold your own files: remove it, or choose another VENV."
+    fi
+    if [ $# -gt 0 ]; then
         base=$1
         is_new_enough "$base" || fail "$base is not Python 3.11 or later: install one, and give its name or path as PYTHON."
         provide_ensurepip "$base" ||

@@ -237,12 +237,39 @@ class InterpreterTests(ScriptCase):
 
     def test_environment_that_works_is_kept(self):
         self.leave_environment(11)
+        self.fake_interpreter("python3", 13)
+        self.assert_uses(11)
+
+    def test_explicit_python_replaces_that_of_an_environment_without_packages(self):
+        self.leave_environment(15)
+        (self.venv / "lib/python3.15/site-packages/pip").mkdir(parents=True)
         self.fake_interpreter("new", 13)
+        self.assert_uses(13, "new")
+
+    def test_environment_with_packages_is_kept_with_a_notice_despite_an_explicit_python(self):
+        self.leave_environment(11)
+        (self.venv / "lib/python3.11/site-packages/flask").mkdir(parents=True)
+        self.fake_interpreter("new", 13)
+        self.assertIn("To use new instead, remove it", self.make("new").stderr)
         self.assert_uses(11, "new")
+
+    def test_old_environment_with_anything_of_the_users_is_not_removed(self):
+        self.fake_interpreter("python3", 13)
+        for name in ("app", ".git", "lib/python3.9/site-packages/flask"):
+            self.leave_environment(9)
+            (self.venv / name).mkdir(parents=True)
+            self.assert_refused("may hold your own files")
+            self.assertTrue((self.venv / name).exists())
+
+    def test_old_environment_behind_a_symbolic_link_is_not_removed(self):
+        self.leave_environment(9)
+        self.venv.symlink_to(self.venv.rename(self.home / "shared"))
+        self.fake_interpreter("python3", 13)
+        self.assert_refused("may hold your own files")
 
     def test_old_installation_that_is_no_virtual_environment_is_not_removed(self):
         self.leave_environment(9)
         (self.venv / "pyvenv.cfg").unlink()
         self.fake_interpreter("python3", 13)
-        self.assert_refused("is not a virtual environment")
+        self.assert_refused("may hold your own files")
         self.assertTrue((self.venv / "bin/python").exists())
