@@ -435,7 +435,19 @@ class ReservationTests(SynchronousTestCase):
 
     def test_nothing_but_the_map_is_reserved_if_the_system_grants_it(self):
         self.assertIsNone(self.open().reduced_map_bytes)
-        self.assertEqual([self.full_bytes], self.reserved)
+        self.assertEqual([lmdb_backend.MAP_BYTES_MIN, self.full_bytes], self.reserved)
+
+    def test_disk_that_fills_up_within_a_new_header_is_not_reported_as_damage(self):
+        open_environment = lmdb.open
+
+        def write_half_a_header(path, **options):
+            self.patch(lmdb, "open", open_environment)
+            with open(path, "wb") as file:
+                file.write(b"half")
+            raise lmdb.DiskError("No space left on device")
+
+        self.patch(lmdb, "open", write_half_a_header)
+        self.assertIn("No space left", str(self.assertRaises(BackendError, self.open)))
 
     def test_refused_map_shrinks_to_about_a_third_of_what_is_granted_and_stays_so(self):
         self.granted_bytes = 48 << 20

@@ -487,6 +487,10 @@ def _open_with_default_map(
     Returns:
         The environment, and the size of its map.
     """
+    if not _file_bytes(path):
+        # An attempt that fails while it creates the store leaves half a header, which the next one would call
+        # damaged.  One with too large a map records that size for LMDB's own tools.
+        open_with_map(map_size=MAP_BYTES_MIN).close()
     if _is_address_space_unlimited():
         size = _map_bytes_for(path, DEFAULT_MAP_BYTES)
         # Systems refuse a map with various errors.  An error with another cause is raised again below.
@@ -503,12 +507,16 @@ def _is_address_space_unlimited() -> bool:
     return soft_limit == resource.RLIM_INFINITY and sys.maxsize > DEFAULT_MAP_BYTES
 
 
+def _file_bytes(path: str) -> int:
+    try:
+        return os.path.getsize(path)
+    except OSError:
+        return 0  # Opening the store reports the error.
+
+
 def _map_bytes_for(path: str, wanted_bytes: int) -> int:
     """Return the wanted size of a map, or more if the existing store needs that to grow by a quarter."""
-    try:
-        existing = os.path.getsize(path)
-    except OSError:
-        existing = 0  # Opening the store reports the error.
+    existing = _file_bytes(path)
     return max(wanted_bytes, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
 
 
