@@ -59,8 +59,14 @@ class Clone:
             self.workspace.run([*ctl, "--command-timeout=60s", "put", "greeting", "hello"])
             output = self.workspace.run([*ctl, "--command-timeout=60s", "get", "greeting"])
             assert "hello" in output.splitlines(), "the member did not return the value that was put"
+        self._require_pins()
+
+    def _require_pins(self) -> None:
+        log = self.workspace.log.read_text(errors="replace")
+        assert "Could not install the versions" not in log, "the installer gave up the pinned versions"
 
     def run_tests(self) -> str:
         """Run ``make test``, and return trial's counts."""
         output = self.workspace.run(self.make_command("test", f"T={self.workspace.tests}"), self.directory)
+        self._require_pins()
         return re.findall(r"^PASSED \((.*)\)$", output, re.MULTILINE)[-1]
