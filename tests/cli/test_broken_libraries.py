@@ -15,11 +15,12 @@ FAILED_COMPILATION = "raise Exception('CompileError: gcc' + ' -flag' * 200 + '\\
 
 
 class BrokenLibraryTests(SynchronousTestCase):
-    def errors(self, package, source, *command):
+    def errors(self, package, source, *command, suffix="/__init__.py"):
         """Run a command that must fail, with a package replaced, and return the lines of its stderr."""
         directory = Path(self.mktemp()).absolute()
-        (directory / package).mkdir(parents=True)
-        (directory / package / "__init__.py").write_text(source)
+        module = directory / f"{package}{suffix}"
+        module.parent.mkdir(parents=True)
+        module.write_text(source)
         path = os.pathsep.join(filter(None, (str(directory), ENVIRONMENT.get("PYTHONPATH"))))
         environment = {**ENVIRONMENT, "PYTHONPATH": path}
         done = subprocess.run(
@@ -55,6 +56,15 @@ class BrokenLibraryTests(SynchronousTestCase):
         source = "def setproctitle(title): raise ValueError('a bug')\nsetthreadtitle = setproctitle"
         lines = self.errors("setproctitle", source, script("twistedetcd"))
         self.assertEqual(("Traceback (most recent call last):", "ValueError: a bug"), (lines[0], lines[-1]))
+
+    def test_users_own_file_that_hides_a_library_keeps_its_traceback(self):
+        lines = self.errors("lmdb", "open('absent')", script("twistedetcd"), suffix=".py")
+        self.assertIn('lmdb.py", line 1', "".join(lines))
+
+    def test_environment_without_pip_is_not_told_to_run_it(self):
+        source = f"import sys; sys.modules['pip'] = None; {MISSING_OBJECT}"
+        [line] = self.errors("lmdb", source, script("twistedetcd"))
+        self.assertTrue(line.endswith(f"reinstall it in {sys.prefix}"), line)
 
     def test_embedding_program_gets_the_import_error(self):
         program = "from twistedetcd import Config, EtcdService; EtcdService(Config.from_options())"

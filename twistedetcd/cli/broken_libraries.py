@@ -49,17 +49,23 @@ def _broken_distribution(error: Exception) -> str | None:
 
     # Not every failure is an ImportError: lmdb tries to compile itself, and passes on cffi's error.
     frames = [frame for frame, _ in walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>"]
-    modules = [frame.f_globals.get("__name__") for frame in frames]
+    modules = [(frame.f_globals.get("__name__"), frame.f_globals.get("__file__")) for frame in frames]
     if isinstance(error, ImportError):
-        modules.append(error.name)  # A module that is missing, or is an extension, has no frame.
-    for module in reversed(modules):
+        modules.append(
+            (error.name, error.path)
+        )  # A module that is missing, or is an extension, has no frame.
+    for module, file in reversed(modules):
         for package, distribution in _DISTRIBUTION_BY_PACKAGE.items():
+            # These libraries are packages.  A plain file of that name is the user's, and hides the library.
+            if module == package and file and file.endswith(f"{package}.py"):
+                return None
             if f"{module}.".startswith(f"{package}."):
                 return distribution
     return None
 
 
 def _print_advice(distribution: str, error: Exception) -> None:
+    from importlib.util import find_spec
     from shlex import quote
 
     from twistedetcd.cli.daemon.journal import print_fatal_error
@@ -69,6 +75,6 @@ def _print_advice(distribution: str, error: Exception) -> None:
         cause = f"{cause[: _CAUSE_CHARACTERS_MAX // 2]} ... {cause[-_CAUSE_CHARACTERS_MAX // 2 :]}"
     # pip's cache may hold the same broken build.
     command = f"{quote(sys.executable)} -m pip install --force-reinstall --no-cache-dir {distribution}"
-    print_fatal_error(
-        f"Error: cannot import the library {distribution} ({cause}); reinstall it with `{command}`"
-    )
+    # Neither the image's environment nor uv's have pip.
+    remedy = f"reinstall it with `{command}`" if find_spec("pip") else f"reinstall it in {sys.prefix}"
+    print_fatal_error(f"Error: cannot import the library {distribution} ({cause}); {remedy}")
