@@ -11,6 +11,7 @@ import atexit
 import gc
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -36,7 +37,7 @@ MODULES = (
     "twistedetcd.backends.lmdb",
     "twistedetcd.backends.memory",
     "twisted.scripts.twistd",
-    "twisted.internet.epollreactor",
+    "twisted.internet.epollreactor" if hasattr(select, "epoll") else "twisted.internet.posixbase",
     # Imported by twistd's plugins.
     "twisted.cred.strcred",
     "twisted.trial.itrial",
