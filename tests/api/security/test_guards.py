@@ -148,6 +148,22 @@ class GuardTests(APICase):
         call.again()
         self.assert_refused(KV + "Range", call, "revision of auth store is old")
 
+    def test_reexecuted_read_is_denied_after_a_revocation_but_not_after_an_unrelated_change(self):
+        for serializable in (False, True):
+            self.auth.grant_role("ann", "root")
+            calls = [
+                self.start(KV + "Range", b"ann", range_end=b"l", serializable=serializable) for _ in "ab"
+            ]
+            self.running.end_turn()
+            spared, denied = calls
+            spared.replied = denied.replied = None  # the connection has no space for their responses
+            self.auth.add_role(f"unrelated {serializable}")
+            spared.again()
+            self.assertEqual((None, True), (spared.status, spared.replied is not None))
+            self.auth.revoke_role("ann", "root")
+            denied.again()
+            self.assert_refused(KV + "Range", denied, "permission denied")
+
     def test_revoking_permission_ends_a_range_stream_but_unrelated_changes_do_not(self):
         self.auth.grant_permission("ann", Permission(key=b"k", range_end=b"l"))
         for change, status in (

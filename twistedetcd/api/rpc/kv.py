@@ -162,7 +162,7 @@ class KV:
         began = self._clock.seconds()
 
         def serve(caller: Caller | None) -> None:
-            outcome = self._serve_authorized_read(call, read, requests, caller)
+            outcome = self._serve_authorized_read(call, read, requests, caller, check)
             self._durations.record_serializable_read(kind, outcome, began, self._clock.seconds)
 
         def refuse(error: EtcdError) -> None:
@@ -185,23 +185,32 @@ class KV:
         read: Callable[[], Work[list[bytes]]],
         requests: Iterable[Message],
         caller: Caller | None,
+        check: PermissionCheck,
     ) -> ReadOutcome:
         if caller is None:
             return serve_sliced_read(self._member, call, read, requests)
-        fail_if_auth_changed, revision = self._access.fail_if_auth_changed, caller.revision
-        return serve_sliced_read(self._member, call, lambda: fail_if_auth_changed(read(), revision), requests)
+        authorized_read = partial(self._read_as_authorized, call, read, caller, check)
+        return serve_sliced_read(self._member, call, authorized_read, requests)
+
+    def _read_as_authorized(
+        self, call: ServerCall, read: Callable[[], Work[list[bytes]]], caller: Caller, check: PermissionCheck
+    ) -> Work[list[bytes]]:
+        """Run a read.  After a wait it is authorized again, so that an unrelated change does not fail it."""
+        if self._auth_store.enabled and caller.revision != self._auth_store.revision:
+            caller = self._access.check(call, check)
+        result: list[bytes] = yield from self._access.fail_if_auth_changed(read(), caller.revision)
+        return result
 
     def _serve_range(self, call: ServerCall, request: RangeRequest) -> ReadOutcome:
-        caller = None
-        if self._auth_store.enabled:
-            caller = self._authorize_read(
-                call, lambda caller: self._access.permissions.check_range(caller, request)
-            )
-            if caller is None:
-                return False
-        return self._serve_authorized_read(
-            call, partial(self._execute_range_in_slices, request), [request], caller
-        )
+        read = partial(self._execute_range_in_slices, request)
+        if not self._auth_store.enabled:
+            return serve_sliced_read(self._member, call, read, [request])
+
+        def check(caller: Caller) -> None:
+            self._access.permissions.check_range(caller, request)
+
+        caller = self._authorize_read(call, check)
+        return caller is not None and self._serve_authorized_read(call, read, [request], caller, check)
 
     def _execute_range_in_slices(self, request: RangeRequest) -> Work[list[bytes]]:
         view = self._store.read()
@@ -277,7 +286,7 @@ class KV:
             if caller is None:
                 return False
         return self._serve_authorized_read(
-            call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
+            call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller, check
         )
 
     def _read_txn_in_slices(self, transaction: Transaction) -> Work[list[bytes]]:
