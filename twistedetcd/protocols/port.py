@@ -297,8 +297,10 @@ class ClientPortFactory(Factory):
 
     def stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
-        if not self._is_listening and not self.connections and not self._has_http1_responses():
+        is_unused = not self._is_listening and not self.connections and not self._has_http1_responses()
+        if is_unused and self._timeout_check_timer.is_pending:
             self._timeout_check_timer.stop()
+            self._are_timeout_checks_paused = True  # a draining HTTP/1.1 connection may need them again
 
     def _has_http1_responses(self) -> bool:
         return bool(self.blocked_connections or self.reservations)

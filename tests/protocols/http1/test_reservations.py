@@ -2,8 +2,10 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocols.http1.ports import CALL, HUGE_BYTES, STALL_SECONDS, PortCase
+from tests.protocols import client as grpc
+from tests.protocols.http1.ports import CALL, HUGE_BYTES, LAST_CALL, STALL_SECONDS, PortCase
 from twistedetcd.protocols.grpc import response_buffers
+from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers
 from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.reservations import ENCODING_FACTOR, Reservations
@@ -64,6 +66,14 @@ class ReservationTests(SynchronousTestCase):
         self.assertTrue(self.reservations.reserve(Connection(), HUGE_BYTES - 1, self.fail))
         self.assertTrue(self.reservations.reserve(Connection(), HUGE_BYTES, None))
 
+    def test_ordinary_reads_take_no_space_from_one_that_waits(self):
+        second = self.read()
+        for _ in range(10):
+            self.reservations.reserve(Connection(), HUGE_BYTES - 1, self.fail)
+        self.reservations.discard(self.first)
+        self.check()
+        self.assertEqual([second], self.repeated)
+
     def test_waiting_grpc_calls_get_the_free_space_every_other_time(self):
         holder, *_ = [self.first] + [self.read() for _ in range(3)]
         took_space = []
@@ -114,6 +124,45 @@ class PortTests(PortCase):
             self.application.requests.pop().reserve(HUGE_BYTES, None)
         self.wait(2 * STALL_SECONDS)
         self.finish_download(stalled)
+
+    def test_closed_port_frees_the_space_of_reads_that_begin_later_and_then_has_no_timer(self):
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", HUGE_BYTES)
+        clients, repeated = [self.send(self.connect(), LAST_CALL) for _ in range(2)], []
+        self.wait(1)
+        self.port.doStop()
+        self.addCleanup(self.port.doStart)
+        for _ in clients:
+            self.application.requests[-1].reserve(HUGE_BYTES, lambda: repeated.append(True))
+            self.wait(1)
+            self.respond()
+        self.run_reactor()
+        self.assertEqual(([True], []), (repeated, self.reactor.getDelayedCalls()))
+
+    def test_queue_of_reads_does_not_starve_a_waiting_grpc_read(self):
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", HUGE_BYTES)
+        self.port.connections_max, attempts = None, []
+        self.wait(1)
+        for _ in range(10):
+            self.send(self.connect(), CALL)
+            request = self.application.requests.pop()
+            if (
+                request.reserve(HUGE_BYTES, lambda one=request: self.reactor.callLater(0.5, one.finish))
+                is Reservation.MADE
+            ):
+                self.reactor.callLater(0.5, request.finish)
+
+        def read(call, request):
+            attempts.append(len(self.port.reservations))
+            call.again = lambda: read(call, request)
+            call.reply(bytes(HUGE_BYTES))
+
+        self.port.methods = {b"/test.Echo/Unary": Method(unary=read)}
+        self.send(
+            self.connect(), grpc.START + grpc.headers(1, grpc.request()) + grpc.data(1, grpc.message(b""))
+        )
+        self.wait(2)
+        self.assertEqual(2, len(attempts))
+        self.assertGreater(attempts[-1], 5, "most HTTP/1.1 reads still wait")
 
     def test_waiting_read_is_repeated_while_the_port_drains(self):
         client = self.start_waiting_read()

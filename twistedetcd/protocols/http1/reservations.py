@@ -53,9 +53,12 @@ class Reservations:
 
     def reserve(self, connection: ServedConnection, length: int, again: Callable[[], object] | None) -> bool:
         """Return whether a response may be encoded now.  If not, ``again`` is called once there is space."""
+        if is_ordinary(length):
+            # It never waits, so it reserves nothing: a steady supply would starve the reads that do.
+            return True
         self._on_use()
         is_resumed = connection in self._reserved
-        fits = is_ordinary(length) or (not self._waiting and self._buffers.has_space(length))
+        fits = not self._waiting and not self._buffers.budget.is_full
         if again is not None and not is_resumed and not fits:
             self._waiting[connection] = _WaitingRead(length, again)
             return False
