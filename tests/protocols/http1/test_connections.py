@@ -294,14 +294,15 @@ class RejectionTests(PortCase):
 
 
 class DescriptorPolicyTests(SynchronousTestCase):
-    def test_idle_connections_leave_the_minimum_or_half_of_the_descriptors(self) -> None:
+    def test_idle_connections_leave_the_minimum_or_half_and_all_go_when_none_is_free(self) -> None:
         for free, idle, evictions in (
             (64, 1000, 0),
             (63, 1000, 1),
-            (0, 1000, 64),
+            (1, 1000, 63),
+            (0, 1000, 1000),
             (10, 10, 0),
             (9, 10, 1),
-            (0, 10, 5),
+            (1, 11, 5),
             (0, 1, 1),
             (0, 0, 0),
         ):
@@ -348,9 +349,10 @@ class DescriptorTests(PortCase):
         self.descriptors_left = 1 + len(clients) + self.FREE_MIN
         self.wait(10)
         self.assertTrue(all(client.is_open for client in clients))
-        self.descriptors_left -= self.FREE_MIN
+        opened = self.FREE_MIN - 1
+        self.descriptors_left -= opened
         self.wait(DESCRIPTOR_CHECK_SECONDS)
-        self.assertEqual(clients[self.FREE_MIN :], [client for client in clients if client.is_open])
+        self.assertEqual(clients[opened:], [client for client in clients if client.is_open])
         self.assertTrue(busy.is_open)
 
     def test_client_that_never_reads_makes_way_after_a_minute(self) -> None:

@@ -48,7 +48,12 @@ def count_evictions(free_descriptors: int, idle_count: int) -> int:
 
     They may keep half of what the rest of the process leaves.  Otherwise an application that is always near
     its limit would lose every client between two requests, although closing those few gains little.
+
+    If none is free, all go.  Something is opening files faster than the checks follow, and would take each
+    batch that they free, while a member that cannot open its WAL's next file stops.
     """
+    if not free_descriptors:
+        return idle_count
     above_half = (idle_count - free_descriptors + 1) // 2
     return max(0, min(FREE_DESCRIPTORS_MIN - free_descriptors, above_half))
 
