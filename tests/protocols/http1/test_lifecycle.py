@@ -127,9 +127,10 @@ class TableTests(PortCase):
         self.assertEqual((True, False), (client.socket.is_closed, client.socket.was_reset))
 
     def test_response_that_has_begun_is_reset_at_the_memory_limit_instead_of_waiting(self):
-        for state in (State.SERVING_API, State.STREAMING):
-            self.setUp()
-            self.check_cell(state, "memory limit", "reset")
+        self.check_cell(State.SERVING_API, "memory limit", "reset")
+
+    def test_read_within_a_stream_waits_at_the_memory_limit(self):
+        self.check_cell(State.STREAMING, "memory limit", "waits")
 
     def test_table_has_a_row_for_every_open_state(self):
         self.assertEqual(set(State) - {State.CLOSED}, {state for state, _ in TABLE})

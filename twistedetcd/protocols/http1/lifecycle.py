@@ -25,19 +25,23 @@ Besides the progress of its requests, these events move it, for the reason with 
 the end of the client's input. A drain begins a graceful stop. A port is full at its limit of connections, and
 also when the process is short of file descriptors, although that alone refuses no connection.
 
-============ =========== =========== ========= ============ ============== ===========
-State        input       stall timer full port memory limit half-close     drain
-============ =========== =========== ========= ============ ============== ===========
-IDLE         parsed 1    stays 5     closed 7  stays 10     closed 11      closed 14
-RECEIVING    parsed 1    closed 6    stays 8   stays 10     reset 12       finishes 15
-BLOCKED      unread 2    stays 5     reset 9   reset 10     unread 2       CLOSING 14
-SERVING_API  queued 3    stays 5     stays 8   waits 16     reset 12       finishes 15
-SERVING_HTTP queued 3    stays 5     stays 8   reset 10     HALF_CLOSED 13 finishes 15
-HALF_CLOSED  unread 13   stays 5     closed 13 reset 10     finishes 13    finishes 15
-STREAMING    parsed 1    stays 5     stays 8   waits 16     reset 12       finishes 15
-LINGERING    discarded 4 closed 4    stays 4   stays 10     closed 4       closed 14
-CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays 14
-============ =========== =========== ========= ============ ============== ===========
+============ ============= =========== =========== ============ ================ =============
+State        input         stall timer full port   memory limit half-close       drain
+============ ============= =========== =========== ============ ================ =============
+IDLE         parsed (1)    stays (5)   closed (7)  stays (10)   closed (11)      closed (14)
+RECEIVING    parsed (1)    closed (6)  stays (8)   stays (10)   reset (12)       finishes (15)
+BLOCKED      unread (2)    stays (5)   reset (9)   reset (10)   unread (2)       CLOSING (14)
+SERVING_API  queued (3)    stays (5)   stays (8)   waits (16)   reset (12)       finishes (15)
+SERVING_HTTP queued (3)    stays (5)   stays (8)   reset (10)   HALF_CLOSED (13) finishes (15)
+HALF_CLOSED  unread (13)   stays (5)   closed (13) reset (10)   finishes (13)    finishes (15)
+STREAMING    parsed (1)    stays (5)   stays (8)   reset (10)   reset (12)       finishes (15)
+LINGERING    discarded (4) closed (4)  stays (4)   stays (10)   closed (4)       closed (14)
+CLOSING      unread (2)    stays (5)   reset (9)   reset (10)   unread (2)       stays (14)
+============ ============= =========== =========== ============ ================ =============
+
+Input that is *unread* remains in the socket, and *queued* input waits in memory. A connection that *stays*
+keeps its state, and one that *finishes* closes after its current response. It is *closed* after its buffered
+output, or *reset* without it.
 
 1. Requests are parsed one at a time, and one per reactor turn, so that other connections get their share.
    A stream is not read while its send buffer is full, or while its application is behind.
@@ -67,8 +71,8 @@ CLOSING      unread 2    stays 5     reset 9   reset 10     unread 2       stays
 14. Buffered output is sent first. The port's owner resets what is still open after a request timeout.
 15. A request whose first line has arrived gets its response, with ``Connection: close``, also if the
     connection is blocked meanwhile. Pipelined requests are not started.
-16. A read with a large response waits for space; see `twistedetcd.protocols.http1.reservations`. Once a
-    response has begun, such as that of a watch, rule 10 applies.
+16. A read with a large response waits for space; see `twistedetcd.protocols.http1.reservations`. So does
+    one over a WebSocket. Once a response has begun, such as that of a watch, rule 10 applies.
 """
 
 from __future__ import annotations
