@@ -220,6 +220,7 @@ class CoordinationAssembly:
             ),
             survey=survey,
             election_tick_advancer=self._build_election_tick_advancer(node),
+            leader_connection=self.leader_connection if node.raft.config.pre_vote else None,
         )
         return Clustering(clock, cluster, node, components, self._timeouts)
 

@@ -23,6 +23,7 @@ from twistedetcd.server.coordination.applier_activation import ApplierActivation
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.coordination.etcd_members import GoEtcdGuard
+from twistedetcd.server.coordination.fast_failover import LeaderConnection
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.membership import Membership
 from twistedetcd.server.coordination.publishing import AttributePublisher
@@ -59,6 +60,8 @@ class CoordinationComponents(NamedTuple):
     survey: VoterSurvey
     election_tick_advancer: ElectionTickAdvancer | None
     """``None`` with ``--initial-election-tick-advance=false``."""
+    leader_connection: LeaderConnection | None
+    """``None`` with ``--pre-vote=false``, where no leader counts as lost."""
 
 
 class Clustering:
@@ -95,6 +98,7 @@ class Clustering:
         self._leadership_transfer = components.leadership_transfer
         self.survey = components.survey
         self._election_tick_advancer = components.election_tick_advancer
+        self.leader_connection = components.leader_connection
         node.on_leader_change.append(self._on_leader_change)
         self.membership.on_changed.append(self.members_changed)
 
