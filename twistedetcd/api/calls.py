@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply.request import PARSER_LIMITS_MESSAGE, encode_canonically
+from twistedetcd.auth.caller import Caller
 from twistedetcd.errors import (
     AuthOldRevisionError,
     BackendError,
@@ -46,6 +47,7 @@ class CallMetadata(NamedTuple):
         token: The auth token, if any.
         is_from_gateway: Whether a gateway forwarded the call.
         user: The trusted user name of an in-process caller.
+        admitted: The token's user, in the internal requests of a wait that may outlive that token.
     """
 
     require_leader: bool
@@ -53,6 +55,7 @@ class CallMetadata(NamedTuple):
     token: str | None = None
     is_from_gateway: bool = False
     user: str | None = None
+    admitted: Caller | None = None
 
 
 def parse_call_metadata(request: Request) -> CallMetadata | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from copy import copy
+from functools import partial
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -15,7 +16,9 @@ from twistedetcd.api.calls import NonGRPCCall, UnaryHandler
 from twistedetcd.api.rpc.kv import KV
 from twistedetcd.api.rpc.lease import LeaseAPI
 from twistedetcd.api.security.access import Access
+from twistedetcd.apply.permissions import WRITE
 from twistedetcd.apply.request import encode_canonically
+from twistedetcd.auth.caller import Caller
 from twistedetcd.errors import Code, EtcdError, StoppedError
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Options
@@ -95,9 +98,11 @@ class LocalCalls:
     """Makes internal calls that are validated and authorized like a client's."""
 
     _originating_call: ServerCall
+    _admitted_request: Request | None = None
 
     def __init__(self, member: EtcdServer, access: Access, lease: LeaseAPI) -> None:
         self.member = member
+        self._access = access
         self._kv_api = KV(member, access, LOCAL_TXN_OPERATIONS_MAX)
         self._lease_api = lease
 
@@ -107,6 +112,34 @@ class LocalCalls:
         bound._originating_call = call
         return bound
 
+    async def admit_writer(self, key: bytes) -> None:
+        """
+        Check that the client may write ``key``, and let further requests outlive its token.
+
+        They act as the token's user, with that user's current permissions, for as long as `AuthStore.renew`
+        renews the credentials. After that they depend on the token again.
+
+        Raises:
+            EtcdError: The client is refused.
+        """
+        call, auth = self._originating_call, self._access.auth
+        caller = await self._access.when_authorized(call, partial(auth.check, access=WRITE, key=key))
+        metadata = call.request.terms
+        if caller is None or metadata is None or metadata.token is None:
+            return
+        if caller.revision > auth.revision:
+            # Either this member lags, or an external issuer chose a future revision. That would still
+            # count as current after the user has been replaced.
+            await self.member.reads.wait_for_read_index()
+            caller = Caller(caller.name, min(caller.revision, auth.revision))
+        self._admitted_request = call.request._replace(terms=metadata._replace(admitted=caller))
+
+    def check_writer(self, key: bytes) -> None:
+        """Raise `EtcdError` unless the client may write ``key``. Call this after a linearizable read."""
+        auth = self._access.auth
+        if auth.enabled:
+            self._access.check(self._new_call(TxnResponse), partial(auth.check, access=WRITE, key=key))
+
     def txn(self, request: TxnRequest) -> Deferred[TxnResponse]:
         """Execute a transaction; raise `EtcdError` if it is rejected."""
         return self._call_unary_handler(self._kv_api.txn, request, TxnResponse)
@@ -114,9 +147,14 @@ class LocalCalls:
     def _call_unary_handler(
         self, handle: UnaryHandler, request: Message, response_class: type[MessageT]
     ) -> Deferred[MessageT]:
-        call = InProcessUnaryCall(self._originating_call.request, response_class.FromString)
-        call.connection = self._originating_call.connection
+        call = self._new_call(response_class)
         handle(call, encode_canonically(request), request)
+        return call
+
+    def _new_call(self, response_class: type[Message]) -> InProcessUnaryCall:
+        request = self._admitted_request or self._originating_call.request
+        call = InProcessUnaryCall(request, response_class.FromString)
+        call.connection = self._originating_call.connection
         return call
 
     async def get(self, request: RangeRequest) -> TxnResponse:

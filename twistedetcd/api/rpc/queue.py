@@ -12,6 +12,10 @@ So a failed call leaves its key to its lease, with two exceptions:
 - A call that last saw another candidate ahead leaves the queue, or the lock would pass to a client that no
   longer wants it. As in etcd, this deletion can arrive after a repeated call has won. Deleting only a key
   that is not first would prevent that, but the abandoned lock would stay held while its lease is renewed.
+
+A standby may wait for longer than its token lives. If it failed at its turn, its key would stay first and
+block every other candidate. So the token is needed only for admission, and the user's permission to write
+the key is checked again at its turn.
 """
 
 from __future__ import annotations
@@ -87,9 +91,11 @@ class Candidate:
             CancelledError: `cancel` was called.
             EtcdError: A request failed.
         """
-        if self.lease:
+        has_client_lease = bool(self.lease)
+        self.lease = self.lease or self._local_calls.new_lease_id()
+        await self._until_cancelled(Deferred.fromCoroutine(self._local_calls.admit_writer(self.key)))
+        if has_client_lease:
             return await self._join_and_wait(value)
-        self.lease = self._local_calls.new_lease_id()
         try:
             await self._until_cancelled(self._local_calls.grant(self.lease, DEFAULT_LEASE_TTL_SECONDS))
         except CancelledError:
@@ -127,6 +133,7 @@ class Candidate:
             raise
         response = await self._read_own_key_if_queued()
         self._raise_if_cancelled()
+        self._local_calls.check_writer(self.key)
         return response
 
     async def _join_queue(self, value: bytes) -> KeyValue | None:

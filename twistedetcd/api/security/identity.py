@@ -38,7 +38,11 @@ class Identity:
         if metadata is not None and metadata.user is not None:
             return Caller(metadata.user, self._auth_store.revision)
         if metadata is not None and metadata.token is not None:
-            caller = self.tokens.caller(metadata.token)
+            caller = self.tokens.caller(metadata.token)  # This also restarts a simple token's TTL.
+            if metadata.admitted is not None:
+                renewed = self._auth_store.renew(metadata.admitted)
+                if renewed.revision == self._auth_store.revision:
+                    return renewed
             if caller is None:
                 raise InvalidAuthTokenError
             return caller
