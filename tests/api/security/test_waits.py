@@ -41,7 +41,7 @@ class WaitCase(QueueCase):
         self.permit(Permission.READWRITE)
         self.add_user("root")
         self.add_user("ann")
-        self.auth.on_changed.pop()  # The test's token provider replaces the member's own.
+        self.auth.on_changed.clear()  # Otherwise the earlier token providers would take the new tokens.
         self.auth.enable()
         self.tokens = self.create_tokens()
         identity = Identity(self.auth, self.tokens, certificates=True)
