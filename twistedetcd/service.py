@@ -18,7 +18,6 @@ from twisted.application.service import IService, MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort, IResolver
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 
@@ -46,6 +45,7 @@ from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
 from twistedetcd.util import checksum
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 __all__ = ["EtcdService"]
 

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.application.service import IService, MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import ReactorNotRunning
-from twisted.logger import ILogObserver, Logger, LogPublisher, globalLogPublisher
+from twisted.logger import ILogObserver, LogPublisher, globalLogPublisher
 from twisted.python.components import Componentized
 from twisted.python.failure import Failure
 from twisted.python.logfile import LogFile as TwistdLogFile
@@ -48,6 +48,7 @@ from twistedetcd.sockets.resolver import run_in_daemon_thread
 from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logfiles import LogFile, parse_rotation_settings
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.secret_keys import hide_secret_keys
 from twistedetcd.util.twisted_private import exit_signal, get_log_observers
 

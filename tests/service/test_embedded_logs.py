@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
-from twisted.logger import Logger
+from twisted.logger import Logger  # noqa: TID251  # The bridge also escapes Twisted's own events.
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 

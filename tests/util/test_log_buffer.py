@@ -5,7 +5,7 @@ import os
 import time
 from threading import Event, Thread
 
-from twisted.logger import Logger, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
@@ -14,6 +14,7 @@ from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput
 from twistedetcd.util import log_buffer
 from twistedetcd.util.log_buffer import LogBuffer, dropped_line_counts
+from twistedetcd.util.logger import Logger
 
 TIMEOUT_SECONDS = 30.0
 

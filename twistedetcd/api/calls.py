@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply.request import PARSER_LIMITS_MESSAGE, encode_canonically
@@ -28,6 +27,7 @@ from twistedetcd.protocols.grpc.calls import Backlog, Client, ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.request_durations import ReadOutcome
 from twistedetcd.server.wait import Rejectable
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.util.work import begin
 

@@ -12,7 +12,6 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error, is_remote
@@ -20,6 +19,7 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback, drop_traceback_if_cancelled
 
 LongRunningHandler = Callable[["LongRunningCall", Any], Coroutine["Deferred[Any]", Any, "bytes | None"]]

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.backup.confirmation import QuorumConfirmation
@@ -39,6 +38,7 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 POLL_SECONDS = 0.5

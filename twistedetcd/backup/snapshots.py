@@ -9,7 +9,6 @@ from io import BufferedRandom
 from math import ceil, inf
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.backup.catalog import Timeline, find_timelines
@@ -24,6 +23,7 @@ from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.pacing import TimeBudget
 from twistedetcd.util.tracebacks import drop_traceback
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
@@ -17,6 +16,7 @@ from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, MemberError, MemberRemovedError
 from twistedetcd.failures import is_system_error
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Countdown
 from twistedetcd.util.windows import reject_windows
 

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.interfaces import IReadDescriptor
 from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.selectreactor import SelectReactor
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.bridge.green import green_thread_library
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.twisted_private import skip_io_thread_registration
 
 if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child

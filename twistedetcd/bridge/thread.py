@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
@@ -27,6 +26,7 @@ from twistedetcd.errors import (
     UnansweredError,
     UnsentError,
 )
+from twistedetcd.util.logger import Logger
 
 ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"

@@ -21,7 +21,6 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory, Protocol, connectionDone
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -45,6 +44,7 @@ from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.sockets.discovery import SRVEndpoint, discover_client_endpoints, system_resolver
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.secret_keys import has_secret_key
 
 DIAL_TIMEOUT_SECONDS = 5.0

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.addresses import EndpointAddress
 from twistedetcd.client.pool import ConnectionPool, DialFunction
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 if TYPE_CHECKING:

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -47,6 +46,7 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.monotonic import monotonic_reactor, seconds_since_boot
 from twistedetcd.util.tracebacks import drop_traceback
 

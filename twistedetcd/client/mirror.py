@@ -10,7 +10,6 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.records import detached
@@ -26,6 +25,7 @@ from twistedetcd.client.waiting import (
 from twistedetcd.client.watch import WatchStream
 from twistedetcd.errors import CompactedError, EtcdError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
-from twisted.logger import Logger
+from twistedetcd.util.logger import Logger
 
 if TYPE_CHECKING:
     from twistedetcd.client.lock import HeldLock

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from twistedetcd.client.addresses import EndpointAddress
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import EtcdError
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback
 

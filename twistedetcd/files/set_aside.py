@@ -7,9 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from twisted.logger import Logger
-
 from twistedetcd.interfaces import IFiles
+from twistedetcd.util.logger import Logger
 
 _DAMAGED_PREFIXES = ("member.damaged-", ".damaged-")  # in a data directory, and in a separate WAL directory
 _INTACT_PREFIXES = ("member.replaced-", ".replaced-")

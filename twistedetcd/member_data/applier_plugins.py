@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from twisted.logger import Logger
-
 from twistedetcd.apply.chain import ApplierWrapper
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.config.plugins import select_plugin
@@ -16,6 +14,7 @@ from twistedetcd.interfaces import IApplier
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.applier_wrappers import EagerUnpacker, PluginApplier, RejectionMonitor
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.util.logger import Logger
 
 
 class ApplierPlugins:

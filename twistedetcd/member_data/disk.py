@@ -13,7 +13,6 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import execute
-from twisted.logger import Logger
 
 from twistedetcd.apply.state import ReplicatedState, StateSettings, load_state
 from twistedetcd.backends.checksummed import ChecksummedBackend
@@ -90,6 +89,7 @@ from twistedetcd.server.storage.snapshot_transfer import LoadedState
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import Metadata
 

@@ -14,7 +14,6 @@ from dataclasses import replace
 from itertools import chain
 
 from twisted.internet.defer import execute
-from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.errors import DataDamagedError, MemberError, WALSnapshotError
@@ -27,6 +26,7 @@ from twistedetcd.member_data.wal_selection import SelectedWAL, has_default_wal, 
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 
 _log = Logger()

@@ -7,8 +7,6 @@ equal to the member list; `twistedetcd.member_data.voters` decides when that is 
 
 from __future__ import annotations
 
-from twisted.logger import Logger
-
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
@@ -28,6 +26,7 @@ from twistedetcd.server.bootstrap import ConsistentIndex, consistent_index_recor
 from twistedetcd.server.force_new_cluster import force_new_cluster
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

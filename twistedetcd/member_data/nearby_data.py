@@ -7,13 +7,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from twisted.logger import Logger
-
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IFiles
 from twistedetcd.member_data.store.detection import has_etcd_database
+from twistedetcd.util.logger import Logger
 
 SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
 """The data directory of ``docs/examples/etcd.service``."""

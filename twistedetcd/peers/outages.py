@@ -6,9 +6,9 @@ import os
 from errno import ECONNRESET
 
 from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost, ConnectionRefusedError
-from twisted.logger import Logger
 
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 
 NO_DATA_REASON = "the member at this URL has no usable data, and is waiting to join the cluster"
 _NOT_RUNNING_REASONS = tuple(

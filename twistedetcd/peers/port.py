@@ -17,7 +17,6 @@ from twisted.internet.interfaces import (
 )
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.internet.protocol import Protocol as TwistedProtocol
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
@@ -27,6 +26,7 @@ from twistedetcd.protocols.http1.lifecycle import PortConnections
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.util.log_events import format_host_port, log_event
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 PEER_PORT_CONNECTIONS_MAX = 256

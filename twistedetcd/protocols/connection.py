@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import IProtocolFactory, IPushProducer, ISSLTransport
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -20,6 +19,7 @@ from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
 from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.protocols.writing import can_write_now, write_now
+from twistedetcd.util.logger import Logger
 
 if TYPE_CHECKING:
     from twistedetcd.protocols.port import ClientPortFactory

@@ -20,7 +20,6 @@ from twisted.internet.interfaces import (
     ISSLTransport,
 )
 from twisted.internet.protocol import Factory, Protocol, connectionDone
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -39,6 +38,7 @@ from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutSchedu
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import format_address, log_event
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 __all__ = [

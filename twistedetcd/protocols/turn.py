@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
+from twistedetcd.util.logger import Logger
 
 __all__ = ["Flushable", "Turn"]
 

@@ -7,7 +7,6 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -20,6 +19,7 @@ from twistedetcd.server.messaging.peer_rpcs import QUOTA_HEADROOM_RPC
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 ALARM_RETRY_SECONDS = 5.0  # delay before a blocked alarm request is retried
 QUOTA_WARNING_INTERVAL_SECONDS = 60.0  # minimum interval between a learner's warnings about its quota

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.apply.chain import ApplierWrapper
@@ -14,6 +13,7 @@ from twistedetcd.apply.txn import Transaction, copies_plain_puts, ensure_unpacke
 from twistedetcd.errors import BackendError, EtcdError, MemberError
 from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.types import Entry
+from twistedetcd.util.logger import Logger
 
 
 @implementer(IApplier)

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -28,6 +27,7 @@ from twistedetcd.server.consensus.writes import Writes
 from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 BACKLOG_ENTRIES_MAX = 5000  # committed entries that wait to be applied, beyond which proposals wait

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from twisted.logger import Logger
-
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 
 _ROUTINE_ACTIONS = {"compact_history", "defragment", "form_cluster", "join_cluster", "add_learner", "promote"}
 """The actions that a healthy cluster takes too.  The others respond to a fault."""

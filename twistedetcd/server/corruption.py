@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.alarms import CORRUPT
@@ -35,6 +34,7 @@ from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback
 

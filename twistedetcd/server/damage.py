@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.members import Cluster
@@ -30,6 +29,7 @@ from twistedetcd.server.coordination.successor import Departure, Reason, choose_
 from twistedetcd.server.messaging.peer_rpcs import HEALTH_BEFORE_LEAVING_RPC, STORE_HEALTH_RPC
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 RETRY_SECONDS = 5.0

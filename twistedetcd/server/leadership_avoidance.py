@@ -15,7 +15,6 @@ from dataclasses import replace
 from math import inf
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from twistedetcd.errors import EtcdError
 from twistedetcd.server.automation import AutomaticActions
@@ -23,6 +22,7 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
 from twistedetcd.server.slow_disk import SAMPLE_SECONDS, TRANSFER_ACTION
+from twistedetcd.util.logger import Logger
 
 WAIT_SECONDS = 10.0
 """How long a voter must be fit at first: twice what it takes to find a disk slow or stalled."""

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 NOT_READY_WARNING_DELAY_SECONDS = 10.0

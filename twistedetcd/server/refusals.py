@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Callable
 from math import inf
 
-from twisted.logger import Logger
-
 from twistedetcd.errors import TooManyRequestsError
+from twistedetcd.util.logger import Logger
 
 REJECTION_LOG_INTERVAL_SECONDS = 10.0
 """Minimum interval between the warnings about one limit."""

@@ -8,13 +8,13 @@ from itertools import chain
 from typing import Any
 
 from google.protobuf.message import Message
-from twisted.logger import Logger
 
 from twistedetcd.apply.txn import ClientRequest, messages
 from twistedetcd.conventions.request_summary import short_request_summary
 from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
 from twistedetcd.server.request_durations import RequestDurations
 from twistedetcd.util.log_events import client_address, log_event, routine, seconds
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import Histogram, memory_latency_histogram
 
 SLOW_APPLY_SECONDS = 0.1

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import BadAnswerError, EtcdError, NotLeaderError
@@ -25,6 +24,7 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.messaging.peer_rpcs import CURRENT_REVISION_RPC, SAMPLES_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 SAMPLE_INTERVAL_SECONDS = 0.5

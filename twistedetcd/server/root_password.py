@@ -19,7 +19,6 @@ from collections.abc import Callable
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -30,6 +29,7 @@ from twistedetcd.pb.auth_pb2 import User, UserAddOptions
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 RETRY_SECONDS = 0.5

@@ -18,12 +18,12 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import IKV, Work
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.pacing import TimeBudget
 from twistedetcd.util.statistics import Histogram
 from twistedetcd.util.timer import Timer

@@ -19,7 +19,6 @@ from math import ceil, inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import ILogObservatory
@@ -30,6 +29,7 @@ from twistedetcd.server.coordination.reports import DiskReport
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
 from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, TRANSFER_NOTICE_RPC
 from twistedetcd.server.stalls import StallMonitor
+from twistedetcd.util.logger import Logger
 
 SAMPLE_SECONDS = 1.0
 """Each sample is the mean fsync latency of such an interval. An interval without an fsync gives none."""

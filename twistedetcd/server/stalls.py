@@ -16,7 +16,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
 from twistedetcd.errors import EtcdError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -28,6 +27,7 @@ from twistedetcd.server.coordination.successor import Departure, Reason, choose_
 from twistedetcd.server.messaging.peer_rpcs import STORAGE_DELAY_RPC
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
+from twistedetcd.util.logger import Logger
 
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 """What a leader that cannot commit holds in its log."""

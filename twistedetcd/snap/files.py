@@ -11,12 +11,12 @@ import os.path
 import re
 from collections.abc import Iterator
 
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.interfaces import IFiles, ISnapshotter
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.logger import Logger
 from twistedetcd.wire import (
     SnapshotEnvelope,
     decode_snapshot,

@@ -12,7 +12,6 @@ from typing import Any
 
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory
-from twisted.logger import Logger
 
 from twistedetcd.config import Address
 from twistedetcd.errors import MemberError
@@ -22,6 +21,7 @@ from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.protocols.tls.verification import is_interrupted_handshake
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.util.log_events import log_event, routine
+from twistedetcd.util.logger import Logger
 
 UNIX_SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""

@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from twisted.logger import Logger
 
 from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
@@ -30,6 +29,7 @@ from twistedetcd.protocols.tls.certificates import (
 )
 from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 
 DAYS_PER_YEAR = 365
 CERTIFICATE_EXPIRY_MAX = datetime.max  # the latest possible certificate expiry

@@ -14,11 +14,10 @@ from collections.abc import Callable, Iterable
 from fcntl import ioctl
 from ipaddress import IPv4Address
 
-from twisted.logger import Logger
-
 from twistedetcd.config import Config, address
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 ROUTE_TABLE_PATH = "/proc/net/route"
 """Linux's IPv4 routing table; addresses are hexadecimal, in host byte order."""

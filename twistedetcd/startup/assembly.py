@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.api.inspect.traffic import ClientTraffic
@@ -115,6 +114,7 @@ from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
 from twistedetcd.startup.local_records import LocalRecords
 from twistedetcd.startup.monitoring import Monitoring
 from twistedetcd.startup.volume import VolumeMonitor
+from twistedetcd.util.logger import Logger
 
 if TYPE_CHECKING:
     from twistedetcd.backup.service import BackupService

@@ -18,9 +18,8 @@ from contextlib import suppress
 from threading import Thread
 from typing import TypeVar
 
-from twisted.logger import Logger
-
 from twistedetcd import __version__
+from twistedetcd.util.logger import Logger
 
 NICENESS = 10
 """Lets requests go first, but still leaves the child a tenth of a busy core."""

@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.endpoints import serverFromString
 from twisted.internet.interfaces import IHalfCloseableProtocol, IListeningPort, IProtocolFactory
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import IResource
 from zope.interface import implementer
@@ -37,6 +36,7 @@ from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
 from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly
 from twistedetcd.util.log_events import format_host_port, log_event
+from twistedetcd.util.logger import Logger
 
 RESERVED_FILE_DESCRIPTORS = 150  # file descriptors reserved for the WAL, the backend and peers
 CONNECTION_DRAIN_POLL_SECONDS = 0.05

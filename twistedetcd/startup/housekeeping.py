@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from twisted.logger import Logger
-
 from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
@@ -23,6 +21,7 @@ from twistedetcd.server.storage.autocompaction import AutoCompaction, Compaction
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
 from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
 from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.work import run_to_completion
 
 _log = Logger()

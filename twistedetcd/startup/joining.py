@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, FailureGroup, FirstError, gatherResults, race
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
@@ -44,6 +43,7 @@ from twistedetcd.protocols.http1.client import (
     HTTPResponse,
 )
 from twistedetcd.startup.advertising import needs_advertise_address
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.peer_timeouts import scale_timeout
 
 PEER_QUERY_TIMEOUT_SECONDS = 3.0

@@ -16,7 +16,6 @@ from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.waiting import OneShotSignal
@@ -36,6 +35,7 @@ from twistedetcd.startup.joining import (
 )
 from twistedetcd.startup.lifecycle import Lifecycle, State
 from twistedetcd.startup.member_slot import MemberSlot, OpenResult
+from twistedetcd.util.logger import Logger
 
 DATA_LOCK_POLL_SECONDS = 0.1  # interval between attempts to lock the data directory
 

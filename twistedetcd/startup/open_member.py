@@ -14,7 +14,6 @@ from typing import Any
 from prometheus_client.registry import Collector
 from twisted.application.service import MultiService
 from twisted.internet.defer import succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 
@@ -55,6 +54,7 @@ from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.services import ThreadPoolService, TracingService
 from twistedetcd.startup.wal_options import log_options
 from twistedetcd.util.daemon_thread import run_in_daemon_thread
+from twistedetcd.util.logger import Logger
 
 MEGABYTE = 1 << 20
 _CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

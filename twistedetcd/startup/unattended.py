@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
@@ -24,6 +23,7 @@ from twistedetcd.startup.auto.reopening import LastRun
 from twistedetcd.startup.restore_environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
 from twistedetcd.startup.waiting import AutoEnvironment
+from twistedetcd.util.logger import Logger
 
 _BUILT_IN_TRANSPORTS = ("auto", "tcp", "rafthttp", "none")
 _log = Logger()

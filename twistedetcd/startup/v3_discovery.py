@@ -18,7 +18,6 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
@@ -32,6 +31,7 @@ from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 from twistedetcd.protocols.tls import TLSFileError, TLSOptions
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 REGISTRY_KEY_PREFIX = "/_etcd/registry"

@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.config import Config
@@ -19,6 +18,7 @@ from twistedetcd.files.small import read_file
 from twistedetcd.interfaces import IFiles
 from twistedetcd.member_data.store.presence import is_store_absent
 from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 CHECK_SECONDS = 2.0

@@ -9,7 +9,6 @@ from typing import NamedTuple, Protocol
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
@@ -22,6 +21,7 @@ from twistedetcd.server.auto.messages import (
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.restore_environment import RestoreEnvironment
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 
 RETRY_SECONDS = 0.5
 REPEAT_LOG_SECONDS = 60.0

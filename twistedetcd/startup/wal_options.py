@@ -6,12 +6,12 @@ from collections.abc import Callable
 from math import inf
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.files.probe import measure_median_fsync_seconds
 from twistedetcd.interfaces import IFiles, LogOptions, RunInThread
 from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import maybeDeferred, succeed
 from twisted.internet.interfaces import IDelayedCall
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.raft.types import Message
 from twistedetcd.testing.packets import Lane, Packet
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.wire import decode_message, encode_message
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.interfaces import IDelayedCall
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -18,6 +17,7 @@ from twistedetcd.peers.traffic import report_lost_proposals
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
+from twistedetcd.util.logger import Logger
 from twistedetcd.wire import decode_message, encode_message
 
 if TYPE_CHECKING:

@@ -15,9 +15,8 @@ from collections.abc import Callable, Sequence
 from threading import Condition, Thread, current_thread
 from typing import Any, Generic, TypeVar
 
-from twisted.logger import Logger
-
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 BUFFER_BYTES_MAX = 4 * 1024 * 1024
 EXIT_FLUSH_SECONDS = 5.0

@@ -7,7 +7,6 @@ fields to the message.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -15,16 +14,12 @@ from typing import Any
 from twisted.logger import LogEvent, formatEvent
 from twisted.python.failure import Failure
 
+from twistedetcd.util.logger import escape_control_characters, unescaped
+
 ETCD_MESSAGE_EVENT_KEY = "etcd_message"
 """The log event key that holds the message without its fields."""
 ROUTINE_EVENT_KEY = "log_is_routine"
 """The log event key that `routine` sets.  Its prefix keeps it out of a line's fields."""
-_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
-
-
-def escape_control_characters(text: str) -> str:
-    """Escape all control characters but tabs and newlines, so that a client's text stays text in a log."""
-    return _CONTROL_CHARACTERS.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
 
 
 def format_event_safely(event: LogEvent) -> tuple[str, Failure | None]:
@@ -33,8 +28,8 @@ def format_event_safely(event: LogEvent) -> tuple[str, Failure | None]:
 
     That library would print a traceback as it is, so one that needs escaping becomes part of the text.
     """
-    text, failure = formatEvent(event), event.get("log_failure")
-    if failure is not None and _CONTROL_CHARACTERS.search(traceback := failure.getTraceback()):
+    text, failure = formatEvent(unescaped(event)), event.get("log_failure")
+    if failure is not None and escape_control_characters(traceback := failure.getTraceback()) != traceback:
         text, failure = f"{text}\n{traceback}", None
     return escape_control_characters(text), failure
 

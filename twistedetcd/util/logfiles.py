@@ -12,9 +12,8 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from twisted.logger import Logger
-
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 _ROTATION_TIMESTAMP_FORMAT = "%Y-%m-%dT%H-%M-%S"
 _SECONDS_PER_DAY = 86_400.0

@@ -19,9 +19,9 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.base import ReactorBase
-from twisted.logger import Logger
 
 from twistedetcd.util.call_heap import TimedCall, Timers
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.twisted_private import get_asyncio_loop
 
 WATCHDOG_INTERVAL_SECONDS = 0.1

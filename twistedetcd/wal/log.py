@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from math import inf
 
 from twisted.internet.defer import Deferred, execute, fail, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -30,6 +29,7 @@ from twistedetcd.interfaces import (
 from twistedetcd.raft.types import ConfState, Entry, HardState
 from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX, LatencyTracker
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import disk_latency_histogram
 from twistedetcd.wal.opening import LogOptions, Segment, create_wal, open_wal, recover
 from twistedetcd.wal.reading import WALReader

@@ -6,12 +6,11 @@ import os.path
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from twisted.logger import Logger
-
 from twistedetcd.errors import WALError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.interfaces import IFile, IFiles, Recovered
 from twistedetcd.interfaces import LogOptions as LogOptions
+from twistedetcd.util.logger import Logger
 from twistedetcd.wal.reading import WALReader
 from twistedetcd.wal.record import SNAPSHOT, encode_segment_header
 from twistedetcd.wal.scanner import READ_WINDOW_BYTES

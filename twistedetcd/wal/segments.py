@@ -15,11 +15,11 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import WALClosedError, WALDamagedError, WALError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, RunInThread
+from twistedetcd.util.logger import Logger
 
 PREALLOCATION_STEP_BYTES: Final = 1 << 20
 """Bytes preallocated per fsync, which bounds the delay to fsyncs of the active segment."""

@@ -5,12 +5,12 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cli.daemon.journal import print_fatal_error
 from twistedetcd.cli.daemon.logs import BufferedLogOutput, make_log_observer
+from twistedetcd.util.logger import Logger
 
 
 class JournalTests(SynchronousTestCase):

@@ -12,7 +12,7 @@ from typing import Any
 from twisted.logger import (
     LegacyLogObserverWrapper,
     LogEvent,
-    Logger,
+    Logger,  # noqa: TID251  # These observers must also escape other libraries' events.
     LogLevel,
     LogPublisher,
     formatEvent,

@@ -14,7 +14,6 @@ from urllib.parse import parse_qs
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.http import Request
 
@@ -23,6 +22,7 @@ from twistedetcd.api.metrics.families import counter, counters, gauges
 from twistedetcd.cluster.alarms import CORRUPT, alarm_name
 from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.logger import Logger
 
 HealthCheck = Callable[[EtcdServer], "str | Deferred[str]"]
 """A health check: returns the failure reason, or an empty string on success."""

@@ -11,7 +11,6 @@ from itertools import islice
 from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError, Message
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, call_observer_safely
@@ -26,6 +25,7 @@ from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.util.log_buffer import LogBuffer, write_all
 from twistedetcd.util.log_events import client_address, log_event
+from twistedetcd.util.logger import Logger
 
 RECORD_WRITE_WAIT_SECONDS = 0.05
 CLOSE_TIMEOUT_SECONDS = 2.0

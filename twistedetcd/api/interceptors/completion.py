@@ -12,11 +12,11 @@ from functools import partialmethod
 from typing import Any, TypeAlias
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

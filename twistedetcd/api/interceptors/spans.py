@@ -21,10 +21,10 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2_grpc import TraceS
 from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, TimeoutError
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import RunInThread
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 QUEUED_SPANS_MAX = 4096

@@ -13,7 +13,6 @@ from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
-from twisted.logger import Logger
 
 from twistedetcd.api.calls import build_unary_method, respond_from_deferred
 from twistedetcd.api.security.access import Access
@@ -35,6 +34,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.logger import Logger
 
 _ALL_KEYS_PERMISSION = Permission(permType=Permission.READWRITE, range_end=b"\0")
 """The root role's permission, as etcd reports it."""

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
@@ -24,6 +23,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.logger import Logger
 
 
 class Maintenance:

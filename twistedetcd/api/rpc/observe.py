@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.api.inprocess import LocalCalls
@@ -20,6 +19,7 @@ from twistedetcd.pb.queues import (
 )
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 UNREAD_RESPONSE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses

@@ -13,7 +13,6 @@ from typing import Any, NoReturn
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.security.access import Access
@@ -22,6 +21,7 @@ from twistedetcd.interfaces import IImage
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.pacing import TimeBudget
 
 ACTIVE_DOWNLOADS_MAX = 4  # concurrent snapshots; each holds a backend reader

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from math import inf
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
 from twistedetcd.api.security.jwtkeys import JWTKeys, read_jwt_keys
 from twistedetcd.apply import request as kinds
@@ -26,6 +25,7 @@ from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 TOKEN_PREFIX_LENGTH = 16  # random letters of each simple token

@@ -26,7 +26,8 @@ from zope.interface import implementer
 
 from twistedetcd.cli.daemon.journal import is_journal, with_priority
 from twistedetcd.util.log_buffer import LogBuffer, write_all
-from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY, escape_control_characters, format_event_safely
+from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY, format_event_safely
+from twistedetcd.util.logger import escape_and_indent, unescaped
 
 _LOG_LEVEL_BY_NAME = {
     "debug": LogLevel.debug,
@@ -119,6 +120,7 @@ class _LineWritingObserver:
 
 def as_json_line(event: LogEvent) -> str:
     """Format an event as etcd's logger would: level, ts, caller and msg, then the event's own fields."""
+    event = unescaped(event)
     standard = _standard_log_fields(event)
     fields = {name: value for name, value in _structured_log_fields(event) if name not in standard}
     return json.dumps(standard | fields, separators=(",", ":")) + "\n"
@@ -130,8 +132,9 @@ def as_console_line(event: LogEvent) -> str:
 
     To prevent log injection, control characters are escaped and continuation lines are indented.
     """
+    event = unescaped(event)
     standard = _standard_log_fields(event)
-    text = escape_control_characters(standard["msg"]).replace("\n", "\n\t")
+    text = escape_and_indent(standard["msg"])
     fields = {name: value for name, value in _structured_log_fields(event) if name not in standard}
     parts = [standard["ts"], standard["level"], standard["caller"], text]
     return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"

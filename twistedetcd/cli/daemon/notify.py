@@ -16,9 +16,9 @@ from threading import Event, Thread
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
-from twisted.logger import Logger
 
 from twistedetcd.cli.daemon.start_progress import monitor_progress
+from twistedetcd.util.logger import Logger
 
 START_EXTENSION_SECONDS = 90  # systemd's default timeout; it must cover the fsync of a whole store
 SEND_RETRY_DELAY_SECONDS = 0.5  # delay before retrying when the notification socket is full

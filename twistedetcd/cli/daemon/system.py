@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from twisted.application.reactors import installReactor
-from twisted.logger import Logger
 from twisted.python.runtime import platform
+
+from twistedetcd.util.logger import Logger
 
 _MACOS_OPEN_FILES_MAX = 10240
 _log = Logger()

@@ -16,8 +16,8 @@ from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import ITCPTransport
-from twisted.logger import Logger
 
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 HEARTBEAT_CHECK_SECONDS = 1.0

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
@@ -48,6 +47,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import RangeResponse, RequestOp
+from twistedetcd.util.logger import Logger
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient

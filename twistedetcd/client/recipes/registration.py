@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.lease import Lease
@@ -20,6 +19,7 @@ from twistedetcd.client.waiting import closed_channel_error, require_reactor_thr
 from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:

@@ -14,8 +14,6 @@ import os
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from twisted.logger import Logger
-
 from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
@@ -37,6 +35,7 @@ from twistedetcd.member_data.store.selection import find_active_store
 from twistedetcd.member_data.wal_selection import select_configured_wal
 from twistedetcd.sockets.security import enable_peer_address_check
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.wal.segments import list_segments, lock_segment
 
 _log = Logger()

@@ -9,8 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
-from twisted.logger import Logger
-
 from twistedetcd.config.plugins import installed_plugins
 from twistedetcd.files.removal import remove_path_gradually
 from twistedetcd.files.store_directory import (
@@ -27,6 +25,7 @@ from twistedetcd.member_data.store.detection import (
     read_active_store_marker,
 )
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

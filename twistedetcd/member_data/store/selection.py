@@ -6,8 +6,6 @@ import os
 from contextlib import closing
 from typing import Any
 
-from twisted.logger import Logger
-
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, select_lmdb_format
 from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import BackendError, MemberError
@@ -30,6 +28,7 @@ from twistedetcd.member_data.store.reading import open_backend_for_reading
 from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

@@ -15,7 +15,6 @@ from typing import Any
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberError
@@ -30,6 +29,7 @@ from twistedetcd.peers.snapshot_pump import SnapshotPump
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.wire import decode_message, encode_message

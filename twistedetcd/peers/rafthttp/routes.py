@@ -10,7 +10,6 @@ from functools import partial
 from urllib.parse import unquote
 
 from twisted.internet.defer import maybeDeferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError
@@ -30,6 +29,7 @@ from twistedetcd.peers.rafthttp.headers import (
 )
 from twistedetcd.peers.rafthttp.peer import PIPELINE_PATH, STREAM_PATH, Peer, TransportContext
 from twistedetcd.peers.rafthttp.server import BufferedBody, RequestBodySink, ServerConnection
+from twistedetcd.util.logger import Logger
 
 _STREAM_PATH_PATTERN = re.compile(f"{STREAM_PATH}(message|msgapp)/(.*)")
 _log = Logger()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import h11
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberError
@@ -23,6 +22,7 @@ from twistedetcd.peers.rafthttp.headers import RequestRejectedError
 from twistedetcd.peers.rafthttp.server import ServerConnection
 from twistedetcd.peers.snapshot_pump import SnapshotPump
 from twistedetcd.raft.types import Message, MessageType
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 SNAPSHOT_PATH = "/raft/snapshot"

@@ -12,12 +12,12 @@ from contextlib import aclosing
 from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.server import Call, Code, Method
 from twistedetcd.protocols.http2.hpack import Header
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 __all__ = ["RequestDeserializer", "ResponseSerializer", "StatusError", "serialized", "streaming", "unary"]

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import (
@@ -28,6 +27,7 @@ from twistedetcd.protocols.writing import (
     reset_socket_now,
 )
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 FREE_DESCRIPTORS_MIN = 64

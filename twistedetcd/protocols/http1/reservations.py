@@ -11,10 +11,9 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple
 
-from twisted.logger import Logger
-
 from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers, is_ordinary
 from twistedetcd.protocols.http1.connections import ServedConnection
+from twistedetcd.util.logger import Logger
 
 ENCODING_FACTOR = 3
 """While it is encoded, a response takes about so many times its size: as parsed protobuf, and as JSON."""

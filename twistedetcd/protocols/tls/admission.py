@@ -13,7 +13,6 @@ from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IHandshakeListener, IProtocolFactory, IReactorTime
 from twisted.internet.protocol import connectionDone
-from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -21,6 +20,7 @@ from zope.interface import implementer
 from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.util.log_events import format_host_port
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 
 CertificateCheck = Callable[[Certificate, str], Awaitable[str]]
 """Returns the reason to reject a certificate from an address, or an empty string to accept it."""

@@ -17,7 +17,8 @@ from typing import Any
 
 from OpenSSL import SSL
 from OpenSSL.crypto import X509, X509Store
-from twisted.logger import Logger
+
+from twistedetcd.util.logger import Logger
 
 try:
     from OpenSSL._util import ffi, lib

@@ -21,7 +21,6 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from OpenSSL import SSL, crypto
-from twisted.logger import Logger
 
 from twistedetcd.protocols.tls.callbacks import CertificateChainGetter
 from twistedetcd.protocols.tls.candidates import CandidateCA, iter_verified_chains
@@ -45,6 +44,7 @@ from twistedetcd.protocols.tls.deviations import (
 )
 from twistedetcd.protocols.tls.fields import Certificate, ignore_parser_warnings
 from twistedetcd.protocols.tls.revocation import RevocationLists
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

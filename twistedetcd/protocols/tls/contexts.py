@@ -19,7 +19,6 @@ from typing import Any
 
 from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator
-from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
 
@@ -42,6 +41,7 @@ from twistedetcd.protocols.tls.verification import (
     describe_error,
     describe_tls_failure,
 )
+from twistedetcd.util.logger import Logger
 
 __all__ = [
     "TLS_VERSIONS_BY_NAME",

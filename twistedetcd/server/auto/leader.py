@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
@@ -19,6 +18,7 @@ from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.util.logger import Logger
 
 WAIT_SHOWN_SECONDS = 15.0
 """How long a wait is shown after its last request.  Longer than one attempt of a joining member."""

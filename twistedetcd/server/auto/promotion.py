@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.server.auto.leader import LeaderContext, MustWait
@@ -17,6 +16,7 @@ from twistedetcd.server.auto.seeds import Seeds, derive_member_id
 from twistedetcd.server.messaging.peer_rpcs import AUTO_PROMOTE_RPC
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import routine
+from twistedetcd.util.logger import Logger
 
 STABLE_SECONDS_MIN = 10.0
 REQUEST_GAP_SECONDS_MAX = 3.0

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 
 from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.messages import PeerURLs, Requester, RequestError, State, Status
@@ -29,6 +28,7 @@ from twistedetcd.server.auto.recognition import (
     member_at,
 )
 from twistedetcd.server.auto.seeds import Seeds
+from twistedetcd.util.logger import Logger
 
 SIGHTING_SECONDS = 10.0
 """How long a rival counts after its last request or response."""

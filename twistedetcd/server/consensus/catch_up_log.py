@@ -19,7 +19,6 @@ from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import MemberError
@@ -29,6 +28,7 @@ from twistedetcd.raft.sizes import entries_payload_size, limit_entries_by_size
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Snapshot
 from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.logger import Logger
 from twistedetcd.wire import decode_message, encode_message
 
 MEBIBYTE = 1024 * 1024

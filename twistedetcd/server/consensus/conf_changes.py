@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from twisted.logger import Logger
-
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import ConfChange, Role
+from twistedetcd.util.logger import Logger
 
 
 class ConfChangeQueue:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from twisted.logger import Logger
-
 from twistedetcd.raft.types import NO_MEMBER, Role, SoftState
 from twistedetcd.util.log_events import log_event, routine, seconds
+from twistedetcd.util.logger import Logger
 
 
 class LeaderChangeRecorder:

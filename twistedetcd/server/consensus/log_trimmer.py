@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
-from twisted.logger import Logger
-
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.status import Status
 from twistedetcd.raft.types import NO_LIMIT
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog, entries_memory_bytes
 from twistedetcd.server.consensus.log_holds import LogHolds
+from twistedetcd.util.logger import Logger
 
 EXPLICIT_ENTRIES_BYTES_MAX: Final = 256 * 1024 * 1024
 """The memory for the entries that an explicit ``--snapshot-catchup-entries`` asks for."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from google.protobuf.message import DecodeError
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.member import Member
@@ -13,6 +12,7 @@ from twistedetcd.errors import NameTooLongError
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

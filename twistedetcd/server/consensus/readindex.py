@@ -22,7 +22,6 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, fail
-from twisted.logger import Logger
 
 from twistedetcd.errors import Code, EtcdError, MemberError, NotSupportedForLearnerError, TimeoutError
 from twistedetcd.raft.types import ReadState
@@ -31,6 +30,7 @@ from twistedetcd.server.consensus.deadline import BatchDeadline
 from twistedetcd.server.request_durations import ReadOutcome
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.wait import DeferredWaiter, Rejectable
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import memory_latency_histogram
 
 READ_INDEX_RETRY_SECONDS = 0.5  # delay before a ReadIndex request is repeated

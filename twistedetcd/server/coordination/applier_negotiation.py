@@ -15,7 +15,6 @@ from typing import Any
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.appliers import REWRITES_MARKER, AgreedAppliers
@@ -26,6 +25,7 @@ from twistedetcd.server.coordination.capabilities import has_member_ever_started
 from twistedetcd.server.messaging.peer_rpcs import APPLIERS_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 APPLIER_POLL_INTERVAL_SECONDS = 2.0

@@ -21,7 +21,6 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -29,6 +28,7 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import Code, EtcdError, NotCapableError
 from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC
 from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 CAPABILITY_POLL_SECONDS = 2.0

@@ -11,11 +11,11 @@ import re
 from collections.abc import Callable, Mapping
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.interfaces import DirectoryIdentities
+from twistedetcd.util.logger import Logger
 
 UNLISTED_PEERS_MAX = 64
 """How many senders outside the member list are remembered.  A joining member has no member list yet."""

@@ -17,7 +17,6 @@ Protection of the Go etcd members of a mixed cluster.
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.etcd_entries import is_bare_v2_request
@@ -32,6 +31,7 @@ from twistedetcd.server.coordination.capabilities import Capabilities, has_membe
 from twistedetcd.server.messaging.peer_rpcs import PROPOSAL_REJECTED_RPC, QUOTA_HEADROOM_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
+from twistedetcd.util.logger import Logger
 
 
 class GoEtcdGuard:

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.members import Cluster, Member, member_id
@@ -42,6 +41,7 @@ from twistedetcd.server.messaging.peer_rpcs import PROMOTE_RPC, PROMOTE_WITH_TOK
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 
 PENDING_CONF_CHANGES_MAX = 100  # membership changes in flight
 CONF_CHANGE_CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs

@@ -11,7 +11,6 @@ import json
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
@@ -19,6 +18,7 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.conventions.membership_notes import MembershipNotes
 from twistedetcd.raft.types import ConfChange, ConfChangeType
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.util.logger import Logger
 
 REPLACED_IDS_MAX = 64
 AUTOMATIC_REMOVAL_CONTEXT = b"automatic"

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.conventions.history import ORIGIN_PATTERN, History
 from twistedetcd.raft.types import NO_MEMBER
+from twistedetcd.util.logger import Logger
 
 REMEMBERED_PEERS_MAX = 128
 

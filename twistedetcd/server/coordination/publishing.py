@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
@@ -16,6 +15,7 @@ from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 PUBLISH_RETRY_SECONDS = 1.0

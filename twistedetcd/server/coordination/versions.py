@@ -15,7 +15,6 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster
@@ -34,6 +33,7 @@ from twistedetcd.server.messaging.peer_rpcs import VERSION_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 VERSION_POLL_SECONDS = 4.0

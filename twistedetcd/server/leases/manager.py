@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -56,6 +55,7 @@ from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC, RENEW_RPC
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.work import begin
 

@@ -7,7 +7,6 @@ from collections.abc import Set as AbstractSet
 from typing import NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.cluster.members import Cluster
@@ -40,6 +39,7 @@ from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.snapshot_formats import RECORD_STREAM_FORMAT, decode_record_stream_notice
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.util.logger import Logger
 
 FORWARDED_MESSAGE_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """Message types that a follower forwards to the leader with the original sender's id."""

@@ -8,7 +8,6 @@ from math import inf
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -24,6 +23,7 @@ from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 OUTGOING_SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import StoppedError
@@ -23,6 +22,7 @@ from twistedetcd.server.space import space_policy
 from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback
 

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -29,6 +28,7 @@ from twistedetcd.server.space.space_policy import Demand, Remedies, SpaceState, 
 from twistedetcd.server.space.space_reports import SpaceReport, SpaceReports
 from twistedetcd.server.space.usage import UNMEASURED, Measurement, UsageEstimator
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 TICK_SECONDS = 0.25

@@ -7,12 +7,12 @@ from math import inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError
 from twistedetcd.mvcc.sizes import RecordSizes
 from twistedetcd.server.member import MemberState, StorageComponents
+from twistedetcd.util.logger import Logger
 
 ESTIMATED_QUOTA_SHARE_MIN = 0.7
 """A store that uses less of its quota causes no warning, so it is not measured for one."""

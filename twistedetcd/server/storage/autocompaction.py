@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, CompactedError, EtcdError
@@ -22,6 +21,7 @@ from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 REVISION_POLL_SECONDS = 300.0

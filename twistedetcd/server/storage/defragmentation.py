@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import StoppedError, StoreInDoubtError
@@ -23,6 +22,7 @@ from twistedetcd.server.storage.committer import BackendWriters
 from twistedetcd.server.storage.staged_store import ReplacementStore, StagedStore, SwappableBackend
 from twistedetcd.server.storage.store_copy import StoreCopy
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import defragmentation_histogram
 
 UNTHROTTLED_WRITE_BYTES = 64 * 1024 * 1024

@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.server.revision_times import SAMPLE_RESOLUTION_MS, RevisionTimes
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 SAMPLE_INTERVAL_SECONDS = 0.25

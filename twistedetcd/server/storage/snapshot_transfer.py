@@ -17,7 +17,6 @@ from typing import Any, NamedTuple, Protocol, cast
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -55,6 +54,7 @@ from twistedetcd.server.storage.staged_store import (
     SwappableBackend,
 )
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import Histogram
 
 INCOMING_SNAPSHOTS_MAX = 4  # concurrent incoming snapshots, from the current and former leaders

@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import IWAL, ISnapshotter, RunInThread
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import disk_latency_histogram
 from twistedetcd.util.timer import Timer
 

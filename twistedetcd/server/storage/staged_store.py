@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from twisted.logger import Logger
-
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, RunInThread
 from twistedetcd.record_checksum import RecordChecksum
+from twistedetcd.util.logger import Logger
 
 
 class EndableView(Protocol):

@@ -18,7 +18,6 @@ from contextlib import closing
 from typing import NamedTuple
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.errors import BackendError, DataDamagedError
 from twistedetcd.interfaces import Batch, IReadTransaction
@@ -29,6 +28,7 @@ from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.staged_store import SwappableBackend
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.work import split_into_parts
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import RunInThread
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 SAMPLE_SECONDS = 30.0

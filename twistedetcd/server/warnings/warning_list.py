@@ -13,9 +13,9 @@ from enum import StrEnum, auto
 from math import inf
 
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
 
 POLL_SECONDS = 5.0

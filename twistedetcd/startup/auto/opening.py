@@ -6,8 +6,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from typing import TypeVar
 
-from twisted.logger import Logger
-
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, MemberRemovedError
@@ -26,6 +24,7 @@ from twistedetcd.startup.restoring.automatic import restore_single_member
 from twistedetcd.startup.restoring.succession import HistoryCheck
 from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
 from twistedetcd.startup.waiting import AutoEnvironment, WaitLog, lock_directory
+from twistedetcd.util.logger import Logger
 
 HISTORY_RETRY_SECONDS = 3.0
 _OpenedT = TypeVar("_OpenedT")

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from twisted.logger import Logger
-
 from twistedetcd.config import Config
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
 from twistedetcd.files.damage import describe_damage, read_damage, write_damage
@@ -13,6 +11,7 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IFiles
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.startup.volume import DirectoryChangedError
+from twistedetcd.util.logger import Logger
 
 _log = Logger()
 

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from math import inf
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.backup.restore_advice import explain_wait
@@ -27,6 +26,7 @@ from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedResto
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
 from twistedetcd.startup.waiting import AutoEnvironment, InProgress, NeedsOperator, WaitLog
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 3.0, 300.0

@@ -6,7 +6,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.interfaces import IListeningPort
-from twisted.logger import Logger
 from twisted.protocols.policies import WrappingFactory
 from twisted.web.http import Request
 from twisted.web.resource import Resource
@@ -18,6 +17,7 @@ from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.security import client_tls_options
+from twistedetcd.util.logger import Logger
 
 LISTEN_BACKLOG = 50
 CONNECTIONS_MAX = 50  # as once the member has opened

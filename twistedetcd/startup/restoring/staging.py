@@ -14,7 +14,6 @@ from contextlib import closing
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import format_time
@@ -45,6 +44,7 @@ from twistedetcd.startup.restoring.succession import mark_unrecorded
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
 from twistedetcd.startup.waiting import AutoEnvironment
+from twistedetcd.util.logger import Logger
 
 
 class Order(NamedTuple):

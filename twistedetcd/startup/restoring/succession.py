@@ -11,8 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from math import inf
 
-from twisted.logger import Logger
-
 from twistedetcd.backup.records import HistoryRecord, write_restore_record
 from twistedetcd.backup.restore_advice import explain_wait
 from twistedetcd.backup.restore_decision import Reason, Situation, TargetFacts, decide
@@ -27,6 +25,7 @@ from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.startup.restoring.target_work import STALLED_SECONDS_MAX, TargetWork
 from twistedetcd.startup.waiting import AutoEnvironment
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
 TARGET_TIMEOUT_SECONDS = 5.0

@@ -1,0 +1,75 @@
+"""
+The logger of every module. Its events are safe for any observer, including an embedding application's.
+
+A field or an exception may hold a client's text, such as the name in a failed login. Twisted's observers and
+Python's `logging` would write that as it is, so it could forge a line or control a terminal.
+"""
+
+from __future__ import annotations
+
+import re
+from traceback import TracebackException
+from typing import Any
+
+from twisted.python.failure import Failure
+from twisted.python.reflect import safe_str
+
+from twisted import logger
+
+_ORIGINALS_EVENT_KEY = "log_unescaped"  # The prefix keeps it out of a line's fields.
+_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+
+
+class EscapedError(Exception):
+    """Replaces a logged exception that is unsafe to print. Its message is the escaped traceback."""
+
+
+class Logger(logger.Logger):  # noqa: TID251
+    """A Twisted logger that replaces each unsafe field, or failure, with its escaped text."""
+
+    def emit(self, level: logger.LogLevel, format: str | None = None, **fields: object) -> None:
+        escaped = {name: safe for name, value in fields.items() if (safe := _escape(value)) is not value}
+        if escaped:
+            fields |= {**escaped, _ORIGINALS_EVENT_KEY: {name: fields[name] for name in escaped}}
+        super().emit(level, format, **fields)
+
+
+def unescaped(event: logger.LogEvent) -> logger.LogEvent:
+    """Return an event with its original fields, for an observer whose format has its own escaping."""
+    originals = event.get(_ORIGINALS_EVENT_KEY)
+    return event if originals is None else event | originals
+
+
+def escape_control_characters(text: str) -> str:
+    """Escape all control characters but tabs and newlines, so that a client's text stays text in a log."""
+    return _CONTROL_CHARACTERS.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
+
+
+def escape_and_indent(text: str) -> str:
+    """Escape control characters, and indent continuation lines, so that none can pass for an event."""
+    return escape_control_characters(text).replace("\n", "\n\t")
+
+
+def _escape(value: Any) -> Any:
+    """Return a value itself if it is safe to print, and otherwise its replacement."""
+    if isinstance(value, Failure):
+        is_safe = all(map(_is_safe, _messages_in_chain(value.value)))
+        return value if is_safe else Failure(EscapedError(escape_and_indent(value.getTraceback())))
+    if isinstance(value, bytes):  # A format prints their repr.
+        return value
+    text = safe_str(value)
+    return value if _is_safe(text) else escape_and_indent(text)
+
+
+def _is_safe(text: str) -> bool:
+    return "\n" not in text and not _CONTROL_CHARACTERS.search(text)
+
+
+def _messages_in_chain(error: BaseException) -> list[str]:
+    """Return the messages of an exception and of its causes, all of which a traceback prints."""
+    messages = []
+    link: TracebackException | None = TracebackException(type(error), error, None, limit=0)
+    while link is not None:
+        messages.append(str(link))
+        link = link.__cause__ or link.__context__
+    return messages
