@@ -5,6 +5,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario
 from tests.tiers import quick
+from twistedetcd.api.channel import InProcessChannel
+from twistedetcd.api.methods import methods
+from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.testing.network import LinkFaults
@@ -31,6 +34,80 @@ class LeaseTests(MembershipScenario):
     def test_time_to_live_through_a_follower_may_take_longer_than_a_second(self):
         response = self.request_and_wait(pb.LeaseTimeToLiveRequest(ID=1), self.followers[0])
         self.assertEqual(600, response.grantedTTL)
+
+
+class DistantFromTheStartTests(MembershipScenario):
+    flags = FLAGS
+
+    def wait_until_serving(self):
+        self.world.network.faults = LinkFaults(latency_seconds=(0.6, 0.6))
+        self.wait_until(self.cluster.recovered, 60)
+
+    @quick
+    def test_members_agree_on_their_version_and_can_raise_an_alarm(self):
+        self.wait_until(lambda: self.assembly(self.leader).member.cluster.version.startswith("3.6"))
+        alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE, memberID=1)
+        self.assertIsInstance(self.request_and_wait(alarm, self.leader), pb.AlarmResponse)
+
+    def test_inspections_reach_every_member(self):
+        for request in (inspect_pb2.WarningsRequest(), inspect_pb2.OverviewRequest()):
+            self.assertEqual([""] * 3, [row.error for row in self.request_and_wait(request).members])
+        self.assertEqual([], self.request_and_wait(inspect_pb2.TopRequest()).missing_members)
+
+    def test_follower_dates_revisions(self):
+        self.run_for(3)
+        revision = self.request_and_wait(pb.PutRequest(key=b"k"), self.leader).header.revision
+        self.run_for(3)
+        self.assertTrue(self.assembly(self.followers[0]).member.revision_times.write_time_ms(revision))
+
+
+class SilentMemberTests(MembershipScenario):
+    """A raised election timeout does not make a call outlast its client."""
+
+    flags = FLAGS
+
+    def call(self, path, request, timeout_seconds):
+        member = self.assembly(self.leader).member
+        channel = InProcessChannel(methods(member, 128), member.clock)
+        response = channel.call(path, request, timeout_seconds)
+        self.run_for(timeout_seconds or 4.9)
+        return self.successResultOf(response)
+
+    def test_inspections_answer_within_the_timeout_of_their_call(self):
+        silent = self.followers[0]
+        self.isolate(silent)
+        for timeout_seconds in (1.5, 5, None):
+            for name in ("Warnings", "Overview"):
+                request = getattr(inspect_pb2, f"{name}Request")()
+                rows = self.call(f"/twistedetcdpb.Inspect/{name}", request, timeout_seconds).members
+                self.assertEqual([silent.name], [row.name for row in rows if row.error])
+        top = self.call("/twistedetcdpb.Inspect/Top", inspect_pb2.TopRequest(), 2.5)
+        self.assertEqual([silent.name], top.missing_members)
+
+    def test_changes_that_check_capabilities_succeed_within_the_timeout_of_their_call(self):
+        silent = self.followers[0]
+        self.isolate(silent)
+        self.assembly(self.leader).member.clustering.capabilities._peer_capabilities.pop(silent.member_id)
+        for path, request in (
+            ("Auth/RoleAdd", pb.AuthRoleAddRequest(name="r")),
+            ("Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, alarm=pb.NOSPACE)),
+            ("Maintenance/Downgrade", pb.DowngradeRequest(version="3.5")),
+        ):
+            self.call(f"/etcdserverpb.{path}", request, 3)
+
+    def test_sample_that_a_pause_has_delayed_dates_no_revision(self):
+        follower = self.followers[0]
+        times = self.assembly(follower).member.revision_times
+        self.run_for(2)
+        held = self.world.network.hold(lambda packet: packet.to == follower.member_id)
+        self.run_for(0.6)
+        self.request_and_wait(pb.PutRequest(key=b"k"), self.leader)
+        self.run_for(1)
+        after_the_put_ms = times.now_ms()
+        self.run_for(4)
+        held.end()
+        self.run_for(1)
+        self.assertEqual(0, times.revision_at(after_the_put_ms))
 
 
 class EmptyMemberTests(AutoScenario):

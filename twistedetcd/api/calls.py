@@ -31,6 +31,9 @@ from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.util.work import begin
 
+ASSUMED_CALL_TIMEOUT_SECONDS = 5.0
+"""For a call that states no timeout, whose client may still give up. It is etcdctl's, and the console's."""
+
 _log = Logger()
 
 UnaryHandler = Callable[[ServerCall, bytes, Any], None]
@@ -95,6 +98,7 @@ class NonGRPCCall(ServerCall):
     queue: Backlog | None = None
     receiver: Receiver | None = None
     on_cancelled: Callable[[], None] | None = None
+    timeout_seconds: float | None = None
     done = False
 
     @property
@@ -151,6 +155,16 @@ def is_remote(call: ServerCall) -> bool:
     """Return whether a call arrived over a connection, and not from an in-process client."""
     metadata = call.request.terms
     return metadata is None or metadata.user is None
+
+
+def peer_wait_seconds(call: ServerCall | None) -> float:
+    """
+    Return how long a call can wait for a silent member, and still be answered in time.
+
+    The other half of its timeout is left for authorization, a proposal and the way to the client.
+    """
+    # `ServerCall` does not require the attribute, because programs have calls of their own.
+    return (getattr(call, "timeout_seconds", None) or ASSUMED_CALL_TIMEOUT_SECONDS) / 2
 
 
 def fail_with_etcd_error(call: Rejectable, error: EtcdError) -> None:

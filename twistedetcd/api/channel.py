@@ -284,7 +284,7 @@ class InProcessChannel:
             result = call = InProcessUnaryCall(
                 self._call_metadata, parse, self.deliver_call_result, self._forget_abandoned_call
             )
-            call.connection = self.connection
+            call.connection, call.timeout_seconds = self.connection, seconds
             method.unary(call, request.SerializeToString())
             self.calls_in_flight[call] = None
         else:

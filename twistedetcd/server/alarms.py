@@ -138,11 +138,13 @@ class AlarmController:
         if self._alarms.is_active(NOSPACE, member) and self.is_auto_disarm_enabled():
             self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, member)
 
-    def check_members_support_alarms(self, action: int) -> Deferred[None]:
+    def check_members_support_alarms(self, action: int, wait_seconds: float = inf) -> Deferred[None]:
         """Check that the other members' software versions support raising and disarming alarms."""
         # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
         is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarms.active()
-        return self._capabilities.check(kinds.ALARM_CHANGE_CAPABILITY, silently_misapplied=is_first_alarm)
+        return self._capabilities.check(
+            kinds.ALARM_CHANGE_CAPABILITY, silently_misapplied=is_first_alarm, wait_seconds=wait_seconds
+        )
 
     def _propose_alarm_change(self, action: int, kind: int, member: int) -> None:
         change = (action, kind, member)

@@ -26,7 +26,7 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.reports import Health
 from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
-from twistedetcd.server.messaging.peer_rpcs import HEALTH_BEFORE_LEAVING_RPC, STORE_HEALTH_RPC
+from twistedetcd.server.messaging.peer_rpcs import STORE_HEALTH_RPC
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.logger import Logger
@@ -169,7 +169,7 @@ class DamageHandler:
         """Return the health of the other members that respond and are not shutting down."""
         peers = self._clustering.peers
         members = sorted(peers.connected() - {peers.member_id}) if self._is_running else []
-        requests = [peers.rpc.ask(member, HEALTH_BEFORE_LEAVING_RPC, b"") for member in members]
+        requests = [peers.rpc.ask(member, STORE_HEALTH_RPC, b"") for member in members]
         results: list[tuple[bool, Any]] = await DeferredList(requests, consumeErrors=True)
         known, health_by_peer = {health.value: health for health in Health}, {}
         for member, (responded, result) in zip(members, results, strict=True):

@@ -30,6 +30,13 @@ from twistedetcd.util.timer import Timer
 SAMPLE_INTERVAL_SECONDS = 0.5
 SAMPLE_GAP_MS_MAX = 2000
 """Revisions that appear between samples further apart than this have no time."""
+RESPONSE_DELAY_SECONDS_MIN = 1.0
+RESPONSE_DELAY_ELECTION_FRACTION = 0.2
+"""
+A sample is dated when it arrives, so a late one is dropped: after a second, or after this fraction of the
+election timeout, which should be ten round trips. With the RPC's whole timeout, a pause could misdate
+revisions by that much.
+"""
 INDEXED_REVISIONS_MAX = 131_072
 """Maximum revisions in the time index: 18 hours of continuous writes. Idle periods take no space."""
 JOURNAL_RECORD_STRUCT = Struct(">4q")
@@ -297,9 +304,11 @@ class RevisionSampler:
             sampled.addErrback(lambda failure: failure.trap(EtcdError))
 
     def _on_sample_response(self, response: bytes, requested_ms: int) -> None:
+        limit_seconds = max(
+            RESPONSE_DELAY_SECONDS_MIN, RESPONSE_DELAY_ELECTION_FRACTION * self._election_seconds
+        )
         if (
             self._sample_timer.is_pending
-            and self.revision_times.now_ms() - requested_ms
-            <= CURRENT_REVISION_RPC.timeout.default_seconds * 1000
+            and self.revision_times.now_ms() - requested_ms <= limit_seconds * 1000
         ):
             self.revision_times.observe(decode_uint64(response))

@@ -1,8 +1,7 @@
 """
 Scales a timeout between members with ``--election-timeout``, which operators raise for distant members.
 
-Joining a cluster and the peer RPCs on which leadership depends use this. Most peer RPCs have a fixed timeout
-instead; ``server/messaging/peer_rpcs.py`` says which.
+Joining a cluster and every peer RPC use this.
 """
 
 from __future__ import annotations

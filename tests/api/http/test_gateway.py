@@ -161,6 +161,13 @@ class GatewayTests(GatewayCase):
         self.assertIn(b"HTTP/1.1 504", transport.value())
         self.assertEqual("1", self.post("/v3/kv/range", {"key": "bA==", "range_end": "bQ=="})[1]["count"])
 
+    def test_inspection_waits_for_other_members_for_half_of_its_timeout(self):
+        rpc, waits = self.running.member.clustering.peers.rpc, []
+        self.patch(rpc, "timeout_seconds", lambda kind, wait_seconds: waits.append(wait_seconds) or 1.0)
+        for headers in (["Grpc-Timeout: 3S"], []):
+            self.assertEqual(200, self.post("/v3/inspect/warnings", {}, *headers)[0])
+        self.assertEqual([1.5, 2.5], waits)
+
     def test_zero_timeout_is_accepted_and_malformed_timeout_is_rejected(self):
         """A call that has ended leaves no timer."""
         for value, status in (("0S", 200), ("999H", 200), ("1", 400), ("xS", 400)):

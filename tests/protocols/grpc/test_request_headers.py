@@ -163,6 +163,11 @@ class MetadataTests(Case):
         self.assertEqual(b"a", call.request.metadata(b"token"))
         self.assertIsNone(call.request.metadata(b"other"))
 
+    def test_handler_sees_the_timeout_of_its_call(self) -> None:
+        for stream, more in ((1, [(b"grpc-timeout", b"1500m")]), (3, [])):
+            self.send_frames(headers(stream, request(WAIT, *more)), data(stream, message(b"")))
+        self.assertEqual([1.5, None], [call.timeout_seconds for call, _ in self.waiting])
+
     def test_last_of_repeated_timeout_headers_wins(self) -> None:
         """This matches Go.  For other repeated gRPC headers, the first value wins."""
         self.send_frames(

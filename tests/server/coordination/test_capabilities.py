@@ -38,7 +38,10 @@ class FakePeers:
     def active_since(self, member):
         return None if isinstance(self.replies[member], TimeoutError) else 0.0
 
-    def ask(self, member: int, kind, body: bytes) -> Deferred[bytes]:
+    def timeout_seconds(self, kind, wait_seconds):
+        return kind.timeout.default_seconds
+
+    def ask(self, member: int, kind, body: bytes, seconds_max: float) -> Deferred[bytes]:
         assert kind == CAPABILITIES_RPC
         reply = self.replies[member]
         if isinstance(reply, Deferred):

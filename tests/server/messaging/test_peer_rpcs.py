@@ -7,7 +7,7 @@ from twistedetcd import errors
 from twistedetcd.peers.rafthttp.rpc import ETCD_RPC_FUNCTIONS_BY_KIND
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
 from twistedetcd.server.messaging import peer_rpcs
-from twistedetcd.server.messaging.peer_rpcs import ELECTION, ROUND_TRIP, PeerRPCKind, Repeat
+from twistedetcd.server.messaging.peer_rpcs import HASHING, ROUND_TRIP, PeerRPCKind, Repeat
 
 NAMES = {row.name for row in vars(peer_rpcs).values() if isinstance(row, PeerRPCKind)}
 
@@ -26,9 +26,11 @@ class TableTests(SynchronousTestCase):
             received = errors.EtcdError(error.message)
             self.assertEqual(repeats, {repeat for repeat in Repeat if repeat.allows(received)}, error)
 
-    def test_timeout_grows_with_the_election_timeout_only_if_its_row_says_so(self):
-        self.assertEqual([1.0, 1.0, 5.0], [ELECTION.seconds(election) for election in (0.1, 1.0, 5.0)])
-        self.assertEqual(1.0, ROUND_TRIP.seconds(5.0))
+    def test_timeout_grows_with_the_election_timeout_and_never_shrinks(self):
+        self.assertEqual([1.0, 1.0, 5.0], [ROUND_TRIP.seconds(election) for election in (0.1, 1.0, 5.0)])
+
+    def test_time_for_the_work_does_not_grow_with_the_election_timeout(self):
+        self.assertEqual([60.0, 60.0, 64.0], [HASHING.seconds(election) for election in (0.1, 1.0, 5.0)])
 
     def test_every_rpc_that_is_translated_for_etcd_has_a_row(self):
         self.assertLessEqual(ETCD_RPC_FUNCTIONS_BY_KIND.keys(), NAMES)

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred
+from twistedetcd.api.calls import build_unary_method, peer_wait_seconds, respond_from_deferred
 from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
 from twistedetcd.cluster.members import Member
 from twistedetcd.errors import Code, EtcdError
@@ -49,19 +49,22 @@ class ClusterInspectionAPI:
         }
 
     def _build_method(
-        self, request: type[Message], gather: Callable[[], Coroutine[Any, Any, bytes]]
+        self, request: type[Message], gather: Callable[[ServerCall], Coroutine[Any, Any, bytes]]
     ) -> Method:
         def handle(call: ServerCall, raw: bytes, request: Any) -> None:
-            respond_from_deferred(call, Deferred.fromCoroutine(gather()))
+            respond_from_deferred(call, Deferred.fromCoroutine(gather(call)))
 
         return build_unary_method(self._member, request, handle)
 
-    async def _call_all_members(self, kind: PeerRPCKind) -> list[tuple[Member, tuple[bool, Any]]]:
+    async def _call_all_members(
+        self, call: ServerCall, kind: PeerRPCKind
+    ) -> list[tuple[Member, tuple[bool, Any]]]:
         """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
         if self._in_flight_call_count >= IN_FLIGHT_CALLS_MAX:
             raise self._member.overload_rejections.refuse("cluster_inspections")
         members = sorted(self._member.cluster.members, key=lambda member: member.name)
-        requests = [self._peers.rpc.ask(member.id, kind, b"") for member in members]
+        timeout_seconds = self._peers.rpc.timeout_seconds(kind, peer_wait_seconds(call))
+        requests = [self._peers.rpc.ask(member.id, kind, b"", timeout_seconds) for member in members]
         self._in_flight_call_count += 1
         results = await DeferredList(requests, consumeErrors=True)
         self._in_flight_call_count -= 1
@@ -71,8 +74,8 @@ class ClusterInspectionAPI:
         member = self._member
         return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
 
-    async def _gather_cluster_overview(self) -> bytes:
-        results = await self._call_all_members(OVERVIEW_RPC)
+    async def _gather_cluster_overview(self, call: ServerCall) -> bytes:
+        results = await self._call_all_members(call, OVERVIEW_RPC)
         response = pb.OverviewResponse(
             leader=self._member.node.raft.lead,
             alarms=self._member.alarms.active(),
@@ -94,9 +97,9 @@ class ClusterInspectionAPI:
             return "" if self._peers.is_connected(member.id) else "no response"
         return failure.getErrorMessage() or "no response"
 
-    async def _gather_cluster_warnings(self) -> bytes:
+    async def _gather_cluster_warnings(self, call: ServerCall) -> bytes:
         response = pb.WarningsResponse()
-        for member, (responded, result) in await self._call_all_members(WARNINGS_RPC):
+        for member, (responded, result) in await self._call_all_members(call, WARNINGS_RPC):
             row = response.members.add(ID=member.id, name=member.name, is_learner=member.is_learner)
             if responded:
                 row.MergeFromString(result)
@@ -123,9 +126,9 @@ class ClusterInspectionAPI:
         )
         return succeed(overview.SerializeToString())
 
-    async def _gather_cluster_top_clients(self) -> bytes:
+    async def _gather_cluster_top_clients(self, call: ServerCall) -> bytes:
         response = pb.TopResponse()
-        for member, (responded, result) in await self._call_all_members(TOP_CLIENTS_RPC):
+        for member, (responded, result) in await self._call_all_members(call, TOP_CLIENTS_RPC):
             if responded:
                 response.MergeFromString(result)
             else:

@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf.message import Message
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred
+from twistedetcd.api.calls import build_unary_method, peer_wait_seconds, respond_from_deferred
 from twistedetcd.api.security.access import Access
 from twistedetcd.api.security.passwords import Passwords, check_password_length
 from twistedetcd.apply import request as kinds
@@ -148,7 +148,7 @@ class AuthAPI:
     async def _propose_if_members_support(
         self, kind: str, call: ServerCall, raw: bytes, request: Any
     ) -> bytes:
-        await self._member.clustering.capabilities.check(kind)
+        await self._member.clustering.capabilities.check(kind, wait_seconds=peer_wait_seconds(call))
         if call.done:
             raise CancelledError  # while the member waited for its peers
         reply = DeferredWaiter(call)

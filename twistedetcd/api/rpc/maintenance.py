@@ -8,7 +8,12 @@ from typing import Any, NoReturn
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
+from twistedetcd.api.calls import (
+    build_unary_method,
+    peer_wait_seconds,
+    respond_from_deferred,
+    serve_sliced_read,
+)
 from twistedetcd.api.rpc.downgrade import DowngradeAPI
 from twistedetcd.api.rpc.health import Health as Health  # where release 0.1.0 had it
 from twistedetcd.api.rpc.snapshot import SnapshotAPI
@@ -120,7 +125,7 @@ class Maintenance:
             )
         elif request.action in rpc_pb2.AlarmRequest.AlarmAction.values():
             self._authorizer.require_root(
-                call, lambda: respond_from_deferred(call, self._activate_or_disarm_alarm(raw, request))
+                call, lambda: respond_from_deferred(call, self._activate_or_disarm_alarm(call, raw, request))
             )
         else:
             raise UnknownActionError
@@ -132,9 +137,11 @@ class Maintenance:
 
         return self._authorizer.authorize_linearizable(call, check_authenticated).addCallback(response)
 
-    def _activate_or_disarm_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
+    def _activate_or_disarm_alarm(self, call: ServerCall, raw: bytes, request: Any) -> Deferred[bytes]:
         """Activate or disarm an alarm after checking that all members support alarms."""
-        supported = self._member.alarm_controller.check_members_support_alarms(request.action)
+        supported = self._member.alarm_controller.check_members_support_alarms(
+            request.action, peer_wait_seconds(call)
+        )
 
         def propose(_: None) -> Deferred[bytes]:
             reply = DeferredWaiter()

@@ -15,6 +15,7 @@ from math import inf
 
 from twisted.internet.defer import Deferred, succeed
 
+from twistedetcd.api.calls import peer_wait_seconds
 from twistedetcd.api.security.jwtkeys import JWTKeys, read_jwt_keys
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
@@ -114,14 +115,14 @@ class SimpleTokens:
         reply = DeferredWaiter(call)
         self._member.intake.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
         return reply.response.addCallback(
-            lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response))
+            lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response, call))
         )
 
-    async def _use_compatible_token_format(self, encoded: bytes) -> bytes:
+    async def _use_compatible_token_format(self, encoded: bytes, call: ServerCall | None) -> bytes:
         """Use etcd's token format, unless a member of an earlier release would reject that."""
         response = AuthenticateResponse.FromString(encoded)
         if not await self._member.clustering.capabilities.any_peer_lacks_capability(
-            kinds.ETCD_TOKENS_CAPABILITY
+            kinds.ETCD_TOKENS_CAPABILITY, peer_wait_seconds(call)
         ):
             response.token = _offset_token_index(response.token, -1)
         return response.SerializeToString()

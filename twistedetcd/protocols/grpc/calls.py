@@ -211,6 +211,11 @@ class Call(Stream):
     _withheld_window_bytes: int | None = None  # request bytes withheld from flow control while paused
 
     @property
+    def timeout_seconds(self) -> float | None:
+        """The timeout that the client stated, if any."""
+        return self.per_call_header_value if isinstance(self.per_call_header_value, float) else None
+
+    @property
     def send_budget(self) -> Budget[Any]:
         """The budget against which the unread part of the response counts."""
         buffers = self.connection.response_buffers

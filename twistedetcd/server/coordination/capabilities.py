@@ -16,6 +16,7 @@ each proposal. A new meaning for an existing kind needs its own capability name.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
@@ -115,27 +116,34 @@ class Capabilities:
         """Stop polling the other members for their capabilities."""
         self._poll_timer.stop()
 
-    def check(self, kind: str, silently_misapplied: bool = False) -> Deferred[None]:
+    def check(
+        self, kind: str, silently_misapplied: bool = False, wait_seconds: float = inf
+    ) -> Deferred[None]:
         """
         Check that an entry may be proposed. Learners count like voters.
 
         Args:
             kind: The capability that the entry needs.
             silently_misapplied: Whether a member without it would diverge instead of stopping.
+            wait_seconds: How long the client can wait; see `RPCDispatcher.timeout_seconds`.
 
         Raises:
             NotCapableError: A member blocks the entry; the message names it.
         """
-        return Deferred.fromCoroutine(self._check_all_members_support(kind, silently_misapplied))
+        return Deferred.fromCoroutine(
+            self._check_all_members_support(kind, silently_misapplied, wait_seconds)
+        )
 
-    async def _check_all_members_support(self, kind: str, silently_misapplied: bool) -> None:
+    async def _check_all_members_support(
+        self, kind: str, silently_misapplied: bool, wait_seconds: float
+    ) -> None:
         queried_ids = {self._local_id}
         # Members may be added while others are being asked.
         while members := [member for member in self._cluster.members if member.id not in queried_ids]:
             queried_ids.update(member.id for member in members)
             await DeferredList(
                 [
-                    Deferred.fromCoroutine(self._await_capabilities(peer))
+                    Deferred.fromCoroutine(self._await_capabilities(peer, wait_seconds))
                     for peer in members
                     if self._should_await_capabilities(peer)
                 ]
@@ -147,20 +155,23 @@ class Capabilities:
                 if known is not None and kind not in known:
                     raise NotCapableError(f"{_describe_member(member)} {_EARLIER_RELEASE_MESSAGE}")
 
-    async def _await_capabilities(self, member: Member) -> None:
+    async def _await_capabilities(self, member: Member, wait_seconds: float) -> None:
         """Ask a member, and give it time to reconnect if it could block an entry: it may just be upgraded."""
-        deadline = self._clock.seconds() + CAPABILITIES_RPC.timeout.default_seconds
-        while not (await self._query_capabilities(member.id) or self._has_current_capabilities(member)):
+        deadline = self._clock.seconds() + self._peers.rpc.timeout_seconds(CAPABILITIES_RPC, wait_seconds)
+        while not (
+            await self._query_capabilities(member.id, deadline - self._clock.seconds())
+            or self._has_current_capabilities(member)
+        ):
             if self._clock.seconds() >= deadline or self._peers.is_stopped:
                 return
             await deferLater(self._clock, RECONNECTION_POLL_SECONDS)
 
-    async def any_peer_lacks_capability(self, capability: str) -> bool:
+    async def any_peer_lacks_capability(self, capability: str, wait_seconds: float = inf) -> bool:
         """Return whether any peer is known to lack a capability, first querying reconnected peers."""
         others = [member for member in self._cluster.members if member.id != self._local_id]
         await DeferredList(
             [
-                self._query_capabilities(peer.id)
+                self._query_capabilities(peer.id, wait_seconds)
                 for peer in others
                 if self._has_reconnected_since_reply(peer.id)
             ]
@@ -213,9 +224,10 @@ class Capabilities:
         connected = self._peers.active_since(member.id) is not None
         return connected or (has_member_ever_started(member) and not self._has_current_capabilities(member))
 
-    def _query_capabilities(self, member: int) -> Deferred[bool]:
+    def _query_capabilities(self, member: int, wait_seconds: float = inf) -> Deferred[bool]:
         """Ask a member and record its reply; fire with whether it replied."""
-        reply = self._peers.rpc.ask(member, CAPABILITIES_RPC, b"")
+        rpc = self._peers.rpc
+        reply = rpc.ask(member, CAPABILITIES_RPC, b"", rpc.timeout_seconds(CAPABILITIES_RPC, wait_seconds))
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _capabilities_from_error)
         return names.addCallback(self._record_peer_capabilities, member)
 

@@ -22,37 +22,40 @@ from twistedetcd.errors import (
 )
 from twistedetcd.util.peer_timeouts import scale_timeout
 
+ROUND_TRIP_SECONDS = 1.0
+"""The time allowed for a round trip with the default election timeout."""
+
 
 class Timeout(NamedTuple):
-    """How long one attempt may take."""
+    """How long one attempt may take: a round trip, which follows the election timeout, and the work."""
 
-    default_seconds: float
-    follows_election_timeout: bool
+    work_seconds: float
+
+    @property
+    def default_seconds(self) -> float:
+        """The timeout with default flags, which is also its minimum."""
+        return ROUND_TRIP_SECONDS + self.work_seconds
 
     def seconds(self, election_seconds: float) -> float:
         """Return the timeout on a member with this election timeout."""
-        if self.follows_election_timeout:
-            return scale_timeout(self.default_seconds, election_seconds)
-        return self.default_seconds
+        return scale_timeout(ROUND_TRIP_SECONDS, election_seconds) + self.work_seconds
 
 
-ROUND_TRIP = Timeout(1.0, follows_election_timeout=False)
-"""For a response from memory. The caller polls again or does without, so a silent peer must not delay it."""
-ELECTION = Timeout(1.0, follows_election_timeout=True)
-"""For an RPC on which leadership depends. A leader that is silent for longer is replaced anyway."""
-REST_OF_REQUEST = Timeout(inf, follows_election_timeout=False)
+ROUND_TRIP = Timeout(0.0)
+"""For a response from memory. A leader that is silent for longer is replaced anyway."""
+REST_OF_REQUEST = Timeout(inf)
 """For a change that is never repeated after a timeout. Its one attempt gets what is left of the request's."""
-HISTORY_NAMING = Timeout(2.0, follows_election_timeout=False)
+HISTORY_NAMING = Timeout(1.0)
 """Longer than a round trip, because a new leader that gets no response in time invents a name."""
 TRAFFIC_SAMPLE_SECONDS = 1.0
 """How long a member watches its clients for `TOP_CLIENTS_RPC`."""
-TRAFFIC_SAMPLE = Timeout(TRAFFIC_SAMPLE_SECONDS + ROUND_TRIP.default_seconds, follows_election_timeout=False)
+TRAFFIC_SAMPLE = Timeout(TRAFFIC_SAMPLE_SECONDS)
 """For a response that takes a sample first."""
-BUSY_RECIPIENT = Timeout(5.0, follows_election_timeout=False)
-"""For a lagging member, which may be busy or far away. A timeout postpones its snapshot."""
-ANNOUNCEMENT = Timeout(10.0, follows_election_timeout=False)
+BUSY_RECIPIENT = Timeout(4.0)
+"""For a lagging member, which may be busy. A timeout postpones its snapshot."""
+ANNOUNCEMENT = Timeout(9.0)
 """Nothing waits for the response, so it may take until the next announcement."""
-HASHING = Timeout(60.0, follows_election_timeout=False)
+HASHING = Timeout(59.0)
 """Hashing a gigabyte takes several seconds."""
 
 
@@ -100,13 +103,13 @@ class PeerRPCKind(NamedTuple):
 
 # To the leader, for a client or a joining member.
 
-RENEW_RPC = PeerRPCKind("lease-renew", ELECTION, Repeat.IF_UNANSWERED, "Every member serves it.")
+RENEW_RPC = PeerRPCKind("lease-renew", ROUND_TRIP, Repeat.IF_UNANSWERED, "Every member serves it.")
 """Takes a lease ID, renews the lease and returns its TTL, or 0 if it is gone."""
 RENEW_BATCH_RPC = PeerRPCKind(
-    "lease-renew-batch", ELECTION, Repeat.IF_UNANSWERED, "For this term, renewals are sent one by one."
+    "lease-renew-batch", ROUND_TRIP, Repeat.IF_UNANSWERED, "For this term, renewals are sent one by one."
 )
 """`RENEW_RPC` for many leases."""
-TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ELECTION, Repeat.IF_UNANSWERED, "Every member serves it.")
+TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ROUND_TRIP, Repeat.IF_UNANSWERED, "Every member serves it.")
 """Takes a ``LeaseTimeToLiveRequest``, and returns its response without a header."""
 PROMOTE_RPC = PeerRPCKind("promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The client gets the refusal.")
 """Takes a learner's ID, promotes it and returns all members as JSON."""
@@ -128,14 +131,16 @@ AUTO_PROMOTE_RPC = PeerRPCKind(
 
 # From a leader that looks for a successor.
 
-DISK_REPORT_RPC = PeerRPCKind("disk-report", ELECTION, Repeat.NEVER, "The speed of its disk is unknown.")
+DISK_REPORT_RPC = PeerRPCKind("disk-report", ROUND_TRIP, Repeat.NEVER, "The speed of its disk is unknown.")
 """Returns a ``DiskReport``."""
-STORAGE_DELAY_RPC = PeerRPCKind("storage-delay", ELECTION, Repeat.NEVER, "Its storage counts as not stalled.")
+STORAGE_DELAY_RPC = PeerRPCKind(
+    "storage-delay", ROUND_TRIP, Repeat.NEVER, "Its storage counts as not stalled."
+)
 """Returns the milliseconds that the member's storage currently takes."""
 STORE_HEALTH_RPC = PeerRPCKind(
-    "store-health", ELECTION, Repeat.NEVER, "It would stop at damage, so it counts as intact."
+    "store-health", ROUND_TRIP, Repeat.NEVER, "It would stop at damage, so it counts as intact."
 )
-"""Returns a ``Health``."""
+"""Returns a ``Health``. A damaged member also polls it, until the others can spare that member."""
 TRANSFER_NOTICE_RPC = PeerRPCKind(
     "slow-disk-transfer", ROUND_TRIP, Repeat.NEVER, "It does not get the leadership."
 )
@@ -163,8 +168,6 @@ SNAPSHOT_FORMATS_RPC = PeerRPCKind("snapshot-formats", BUSY_RECIPIENT, Repeat.NE
 
 HASH_KV_RPC = PeerRPCKind("hash-kv", HASHING, Repeat.NEVER, "The corruption check skips it.")
 """Takes a revision and returns a ``HashKVResponse``, with the hash that release 0.2.0 computes."""
-HEALTH_BEFORE_LEAVING_RPC = STORE_HEALTH_RPC._replace(timeout=ROUND_TRIP)
-"""`STORE_HEALTH_RPC` from a damaged member, which polls until the others can spare it."""
 SPACE_REPORT_RPC = PeerRPCKind(
     "space-report", ROUND_TRIP, Repeat.NEVER, "Its size is taken from its overview."
 )

@@ -84,11 +84,21 @@ class RPCDispatcher:
         except EtcdError as error:
             return fail(error)
 
+    def timeout_seconds(self, kind: PeerRPCKind, wait_seconds: float = inf) -> float:
+        """
+        Return how long one attempt may take.
+
+        ``wait_seconds`` is how long a client can wait. It never shortens the timeout below its default.
+        """
+        return min(
+            kind.timeout.seconds(self._election_seconds), max(wait_seconds, kind.timeout.default_seconds)
+        )
+
     def ask(self, member: int, kind: PeerRPCKind, body: bytes, seconds_max: float = inf) -> Deferred[bytes]:
         """Make one attempt at a peer RPC, locally if it is for this member. ``seconds_max`` shortens it."""
         if member == self._raft.id:
             return self.answer(kind.name, body)
-        timeout_seconds = min(seconds_max, kind.timeout.seconds(self._election_seconds))
+        timeout_seconds = min(seconds_max, self.timeout_seconds(kind))
         response: Deferred[bytes] = self._transport.ask(member, kind.name, body, timeout_seconds)
         return response
 

@@ -110,6 +110,7 @@ class JSONCall(NonGRPCCall):
 
     def set_timeout(self, clock: IReactorTime, seconds: float) -> None:
         """Cancel the call unless it ends within ``seconds``."""
+        self.timeout_seconds = seconds
         self._deadline_timer = clock.callLater(
             seconds, self.break_off, Code.DEADLINE_EXCEEDED, "context deadline exceeded"
         )
