@@ -248,6 +248,14 @@ class ThreeMemberTests(WarningScenario):
         drifting.shift_wall_clock(-20)
         self.assert_all_clear()
 
+    def test_peer_behind_a_reverse_proxy(self):
+        transport, proxied = self.assembly(self.leader).member.clustering.peers._transport, self.followers[0]
+        transport.proxied_peer_ids = [proxied.member_id]
+        self.assert_appears("peer_proxy", f"Member {proxied.name} ", self.leader)
+        self.assert_appears("peer_proxy", "--peer-transport=rafthttp", self.leader)
+        transport.proxied_peer_ids = []
+        self.assert_all_clear()
+
     def test_one_call_reports_on_silent_members_and_on_those_without_warnings(self):
         leader, (silent, old) = self.leader, self.followers
         del self.assembly(old).member.clustering.peers.rpc.handlers[WARNINGS_RPC.name]

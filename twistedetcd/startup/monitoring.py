@@ -64,6 +64,11 @@ class Monitoring:
             partial(conditions.stall_warnings, stalls),
             partial(conditions.pending_action_warnings, host.automatic_actions),
             FaultToleranceCheck(clock.seconds, state.cluster, clustering.peers, consensus.node.raft),
+            partial(
+                conditions.peer_proxy_warnings,
+                state.cluster,
+                lambda: getattr(host.transport, "proxied_peer_ids", ()),  # only ``auto`` has them
+            ),
             clock_drift.warnings,
             clustering.applier_activation.warnings,
         ]

@@ -92,6 +92,11 @@ def speaks_native(headers: Headers) -> bool:
     return _NATIVE_PROTOCOL_NAME in headers.get(PROTOCOLS_HEADER, "").split()
 
 
+def is_from(headers: Headers, cluster: int, member: int) -> bool:
+    """Return whether HTTP headers were sent by this member of this cluster."""
+    return (headers.get(CLUSTER_ID_HEADER), headers.get(SENDER_HEADER)) == (f"{cluster:x}", f"{member:x}")
+
+
 def is_version_supported(remote_headers: Headers) -> bool:
     """Return whether a peer's HTTP headers state a version that can share a cluster with this member."""
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from twistedetcd.cluster.alarms import Alarms, alarm_name
+from twistedetcd.cluster.members import Cluster
 from twistedetcd.pb.rpc_pb2 import NOSPACE
 from twistedetcd.raft.node import RawNode
 from twistedetcd.server.automation import AutomaticActions
@@ -76,6 +77,23 @@ def peer_address_warnings(address: str) -> Iterator[MemberWarning]:
             "or set that flag to true if a proxy or NAT changes the addresses.",
             subject="peer address",
         )
+
+
+def peer_proxy_warnings(
+    cluster: Cluster, get_peer_ids: Callable[[], Iterable[int]]
+) -> Iterator[MemberWarning]:
+    """Warn of each peer that cannot connect because an HTTP reverse proxy is in between."""
+    peer_ids = set(get_peer_ids())
+    for member in cluster.members:
+        if member.id in peer_ids:
+            yield MemberWarning(
+                WarningKind.PEER_PROXY,
+                f"Member {member.name or format(member.id, 'x')} responds over HTTP at "
+                f"{', '.join(member.peer_urls)}, but twistedetcd's own protocol does not get through, so an "
+                "HTTP reverse proxy is probably in between. Restart every twistedetcd member with "
+                "--peer-transport=rafthttp, or make the proxy forward TCP.",
+                subject=f"{member.id:x}",
+            )
 
 
 def rival_warnings(describe_rivals: Callable[[], Iterable[str]]) -> Iterator[MemberWarning]:

@@ -31,6 +31,7 @@ class WarningKind(StrEnum):
     DAMAGE = auto()
     RIVAL = auto()
     APPLIER = auto()
+    PEER_PROXY = auto()
     FAULT_TOLERANCE = auto()
     QUOTA = auto()
     DISK = auto()

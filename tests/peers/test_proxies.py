@@ -1,0 +1,125 @@
+"""A peer behind an HTTP reverse proxy is recognized, and nothing else is taken for one."""
+
+from twisted.internet.protocol import Factory, Protocol
+
+from tests.peers.port_support import CLUSTER, OTHER, OURS, THEIRS, PeerPortCase
+from tests.peers.rafthttp_support import make_transport
+from twistedetcd.peers.proxies import OFFER_GAP_SECONDS_MAX, UNREACHED_SECONDS_MIN
+from twistedetcd.testing.receiver import RecordingReceiver
+
+BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"
+BAD_GATEWAY = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"
+LONG_ENOUGH_SECONDS = UNREACHED_SECONDS_MIN + 5
+
+
+class Downstream(Protocol):
+    """A reverse proxy's end of a member's connection. It passes on only requests, to the address OTHER."""
+
+    upstream = None
+
+    def __init__(self, network):
+        self.network = network
+
+    def dataReceived(self, data):
+        if not data.startswith((b"GET ", b"POST ")):
+            self.transport.write(BAD_REQUEST)
+            return
+        self.upstream = Protocol()
+        self.upstream.dataReceived = self.transport.write
+        self.upstream.connectionLost = lambda reason: self.transport.loseConnection()
+        self.network.connect(THEIRS, OTHER, Factory.forProtocol(lambda: self.upstream)).addCallbacks(
+            lambda upstream: upstream.transport.write(data), lambda failure: self.transport.write(BAD_GATEWAY)
+        )
+
+    def connectionLost(self, reason):
+        if self.upstream is not None and self.upstream.transport is not None:
+            self.upstream.transport.loseConnection()
+
+
+class ProxiedPeerTests(PeerPortCase):
+    def make(self, member):
+        return make_transport("auto", self.network, member)
+
+    def setUp(self):
+        super().setUp()
+        self.network.listen(THEIRS, Factory.forProtocol(lambda: Downstream(self.network)))
+        self.transport.add_peer(THEIRS, [f"http://member/{THEIRS:x}"])
+        self.peer = None
+
+    def tearDown(self):
+        self.stop_peer()
+        super().tearDown()
+
+    def start_peer(self, name="auto", member=THEIRS, cluster=CLUSTER, address=OTHER):
+        self.stop_peer()
+        self.peer = make_transport(name, self.network, address)
+        self.peer.start(RecordingReceiver(member, cluster))
+
+    def stop_peer(self):
+        if self.peer is not None:
+            self.peer.stop()
+            self.clock.advance(0.1)
+
+    def assert_never_reported_for(self, seconds):
+        for _ in range(int(seconds)):
+            self.clock.advance(1)
+            self.assertEqual([], self.transport.proxied_peer_ids)
+
+    def wait_for_report(self):
+        self.clock.advance(LONG_ENOUGH_SECONDS)
+        self.assertEqual([THEIRS], self.transport.proxied_peer_ids)
+
+    def test_peer_is_reported_after_half_a_minute_and_the_protocol_is_not_switched(self):
+        self.start_peer()
+        self.assert_never_reported_for(29)
+        self.wait_for_report()
+        self.assertIsNone(self.transport.active_since(THEIRS))
+
+    def test_proxy_whose_member_is_down_is_not_reported(self):
+        self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_another_member_or_cluster_behind_the_proxy_is_not_reported(self):
+        for identity in ({"member": OTHER}, {"cluster": CLUSTER + 1}):
+            self.start_peer(**identity)
+            self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_offers_with_an_outage_between_them_do_not_add_up(self):
+        for _ in range(2):
+            self.start_peer()
+            self.assert_never_reported_for(UNREACHED_SECONDS_MIN - 2)
+            self.stop_peer()
+            self.assert_never_reported_for(OFFER_GAP_SECONDS_MAX + 1)
+
+    def test_report_ends_when_the_peer_has_the_flag(self):
+        self.start_peer()
+        self.wait_for_report()
+        self.start_peer("rafthttp")
+        self.peer.add_peer(OURS, [f"http://member/{OURS:x}"])
+        self.clock.advance(OFFER_GAP_SECONDS_MAX)
+        self.assertIsNotNone(self.transport.active_since(THEIRS))
+        self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_report_ends_when_the_peer_can_dial_this_member_directly(self):
+        self.start_peer()
+        self.wait_for_report()
+        self.peer.add_peer(OURS, [f"http://member/{OURS:x}"])
+        self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_report_ends_when_the_url_bypasses_the_proxy(self):
+        self.start_peer()
+        self.wait_for_report()
+        self.transport.add_peer(THEIRS, [f"http://member/{OTHER:x}"])
+        self.clock.advance(2)
+        self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_report_ends_when_the_peer_is_removed(self):
+        self.start_peer()
+        self.wait_for_report()
+        self.transport.remove_peer(THEIRS)
+        self.assert_never_reported_for(1)
+
+    def test_swaps_without_a_proxy_are_not_reported(self):
+        self.network.stop_listening(THEIRS)
+        for name in ("rafthttp", "auto") * 6:
+            self.start_peer(name, address=THEIRS)
+            self.assert_never_reported_for(4)
