@@ -20,6 +20,7 @@ from tests.member_data.test_etcd_conversion import (
     ignore,
     utl,
 )
+from tests.tiers import if_long
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
@@ -361,6 +362,19 @@ class RevisionBumpTests(PowerLossCase):
         outcomes = set()
         self.check(recover, after_restart)
         self.assertEqual({(False, False), (True, False), (True, True)}, outcomes)
+
+    @if_long
+    def test_term_of_a_single_member_rises_before_its_revision(self):
+        self.start()
+        recover = partial(recover_from_quorum_loss, [str(self.data)], True)
+        recover(bump=RevisionBump(1, False))  # removes the other members
+
+        def after_restart(is_finished):
+            with open_member_data_dir("lmdb", [f"--data-dir={self.data}"]) as disk:
+                self.assertGreaterEqual(disk.recovered.hard_state.term, disk.store.revision)
+                self.assertTrue(disk.store.revision == 1003 or not is_finished)
+
+        self.check(partial(recover, bump=RevisionBump(1000, True)), after_restart)
 
 
 class BackupTests(PowerLossCase):

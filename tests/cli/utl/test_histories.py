@@ -14,6 +14,7 @@ from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member
 from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
+from twistedetcd.cluster.member import Member
 from twistedetcd.conventions.membership_notes import MembershipNotes
 from twistedetcd.errors import DataMissingError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
@@ -222,6 +223,44 @@ class RevisionBumpTests(HistoryCase):
         yield put(etcd, b"k9")
         changes = yield ensureDeferred(KeyHistory(etcd.client, b"k9", None).changes(ChangeFilter(since=30)))
         self.assertEqual([31, 10**15 + 33], [change.revision for change in changes])
+
+    def term_after_bump(self, directory, amount):
+        self.run_successfully("recover", directory, "--yes", f"--bump-revision={amount}")
+        return read_wal(DataDirectory(directory).wal, 0).hard_state.term
+
+    def add_learner_to_wal(self):
+        learner = Member(9, (f"{PEER_URL_PREFIX}9",), is_learner=True)
+        change = ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, learner.id, learner.to_conf_change_context())
+        kind, data = encode_conf_change(change)
+        index = read_surviving_member(self.directory).last_index + 1
+        with open_member_data_dir("lmdb", [f"--data-dir={self.directory}"]) as disk:
+            state = disk.recovered.hard_state._replace(commit=index)
+            raise_deferred_failure(disk.wal.save(state, [Entry(state.term, index, data, kind)]))
+
+    def test_term_of_a_single_member_rises_to_its_new_revision(self):
+        """Patroni may have seen a restored member with the same cluster ID, whose term was its revision."""
+        self.assertEqual(1032, self.term_after_bump(self.directory, 1000))
+
+    def test_term_above_the_new_revision_stays(self):
+        with open_member_data_dir("lmdb", [f"--data-dir={self.directory}"]) as disk:
+            raise_deferred_failure(disk.wal.save(disk.recovered.hard_state._replace(term=5000), []))
+        self.assertEqual(5000, self.term_after_bump(self.directory, 1000))
+
+    def test_term_does_not_rise_to_the_revision_if_there_were_other_voters(self):
+        self.assertLess(self.term_after_bump(self.restore_member(1), 1000), 1000)
+
+    @inlineCallbacks
+    def test_term_does_not_rise_to_the_revision_if_there_was_a_learner(self):
+        self.add_learner_to_wal()
+        etcd = yield self.started()
+        yield etcd.stopService()
+        self.assertEqual(1, len(read_surviving_member(self.directory).other_members))
+        self.assertLess(self.term_after_bump(self.directory, 1000), 1000)
+
+    def test_term_does_not_rise_to_the_revision_if_only_the_wal_has_another_member(self):
+        self.add_learner_to_wal()
+        self.assertEqual((), read_surviving_member(self.directory).other_members)
+        self.assertLess(self.term_after_bump(self.directory, 1000), 1000)
 
     def test_log_cannot_rebuild_a_lost_store_without_its_bump(self):
         self.run_successfully("recover", self.directory, "--yes", "--bump-revision=1000")

@@ -6,8 +6,9 @@ ordered so that the member starts, and the command can be repeated, after a powe
 
 1. Every entry is applied.  After the bump, one would get another revision than its client was told.
 2. A raft snapshot replaces the log.  A new member then receives the store, and a lost store is not rebuilt.
-3. The backup timeline is left, because replaying its entries would not give the new revisions.
-4. One batch changes the revision.
+3. The term rises, if the member was its cluster's only one even before the recovery.
+4. The backup timeline is left, because replaying its entries would not give the new revisions.
+5. One batch changes the revision.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from twistedetcd.member_data.applier_plugins import ApplierPlugins
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.member_data.new_cluster import revision_bump_batch
 from twistedetcd.member_data.wal_selection import raise_deferred_failure, require_wal
-from twistedetcd.raft.types import Entry
+from twistedetcd.raft.types import Entry, HardState
 
 BUMP_MAX = 10**18
 """A ninth of the highest revision, which is a signed 64-bit number."""
@@ -43,15 +44,31 @@ def bump_revision(disk: MemberDisk, bump: RevisionBump) -> int:
         OSError: Disk I/O failed.
     """
     _append_empty_entry(disk)
+    removed_count = len(disk.cluster.removed)
     apply_wal_entries(disk, ApplierPlugins("").applier_wrappers)
+    # The log ends with the removal of every other voter and learner, even one that the store did not list.
+    was_only_member = len(disk.cluster.removed) == removed_count
     save_raft_snapshot(disk)
+    revision = disk.store.revision + bump.amount
+    if was_only_member:
+        _raise_term(disk, revision)
     _discard_entries(disk)
     directory = disk.directory
     directory.files.remove(directory.backup_timeline_path)
     directory.files.sync_directory(directory.member)
-    revision = disk.store.revision + bump.amount
     disk.backend.write(revision_bump_batch(revision, bump.mark_compacted))
     return revision
+
+
+def _raise_term(disk: MemberDisk, revision: int) -> None:
+    """
+    Make the term at least ``revision``, as a restore of a single member does.
+
+    Clients may have seen such a restored member under the same cluster ID, and Patroni ignores a lower term.
+    The survivor of a larger cluster must not do this: its term would depose the leader of members that run.
+    """
+    if revision > disk.recovered.hard_state.term:
+        raise_deferred_failure(disk.wal.save(HardState(revision, 0, disk.consistent_index.index), []))
 
 
 def _discard_entries(disk: MemberDisk) -> None:
