@@ -25,6 +25,7 @@ from twistedetcd.errors import MemberError, WALDamagedError, WALError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MARKER_FILE_NAME, DataDirectory
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.wal_directory import list_wal_files
+from twistedetcd.files.wal_type import WAL_TYPE_FILE_NAME
 from twistedetcd.interfaces import IWAL, IWALFactory
 from twistedetcd.member_data import wal_reading, wal_selection
 from twistedetcd.member_data.conversion.etcd_data import read_etcd_data
@@ -81,7 +82,7 @@ class PowerLossTests(PluginCase):
             outcomes.add(self.find().factory.name)
             self.assertIn(self.find().factory.name, [new] if is_finished else [old, new])
             self.convert(new)
-            self.assertEqual(1, len(list_wal_files(LOCAL_FILES, str(self.wal))))
+            self.assertEqual(1, len({*list_wal_files(LOCAL_FILES, str(self.wal))} - {WAL_TYPE_FILE_NAME}))
             self.assertEqual((STATE, ENTRIES), read_wal(str(self.wal), 0)[1:3])
 
         outcomes = set()

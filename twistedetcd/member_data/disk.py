@@ -150,10 +150,9 @@ class MemberDisk:
         # A new member that must not start is refused before anything is created.
         directory.reject_unfinished_restore(has_wal=log.exists())
         join_info = None if log.exists() else _resolve_join_info(config, joined)
+        log.check_wal_plugin()
         if join_info is None:
             log.factory.check_free(files, self._wal_dir)
-        else:
-            log.check_wal_plugin()
         if config.initial_cluster_state != "auto":
             if join_info is not None:
                 check_nearby_data(config, files)

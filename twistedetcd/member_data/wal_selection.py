@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
@@ -13,6 +13,7 @@ from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import MemberError, WALError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.wal_directory import finish_wal_replacement
+from twistedetcd.files.wal_type import discard_wal_type, read_wal_type, wal_type_path, write_wal_type
 from twistedetcd.interfaces import IWAL, IFiles, IWALFactory, LogOptions
 from twistedetcd.wal.factory import SegmentsFactory
 
@@ -35,20 +36,41 @@ class SelectedWAL(NamedTuple):
 
     def check_wal_plugin(self) -> None:
         """Raise `MemberError` if the directory holds a WAL of another plugin."""
-        other = find_wal(self.files, self.directory)
-        if other is not None and other.factory.name != self.factory.name:
+        name = recorded_wal_type(self.files, self.directory)
+        if not (name or self.exists()) and (other := find_wal(self.files, self.directory)) is not None:
+            name = other.factory.name
+        if name in ("", self.factory.name):
+            return
+        if name not in installed_plugins(IWALFactory):
             raise MemberError(
-                f"the WAL in {self.directory} uses the plugin {other.factory.name}: start the member with "
-                f"--wal={other.factory.name}, or run twistedetcdutl convert --wal={self.factory.name}"
+                f"{wal_type_path(self.directory)} says that the WAL uses the plugin {name!r}, which is not "
+                "installed: install it, or correct that file if the plugin has another name"
             )
+        raise MemberError(
+            f"the WAL in {self.directory} uses the plugin {name}: start the member with "
+            f"--wal={name}, or run twistedetcdutl convert --wal={self.factory.name}"
+        )
 
     def snapshots(self) -> set[tuple[int, int]]:
         """Return the index and term of the snapshots that the WAL has recorded and committed."""
         return set(self.factory.snapshots(self.files, self.directory))
 
     def create(self, metadata: bytes, log_options: LogOptions) -> IWAL:
-        """Create a WAL with the configured plugin, directory and options."""
-        return IWAL(self.factory.create(self.files, self.directory, metadata, log_options, **self.options))
+        """Create a WAL with the configured plugin, directory and options, and record its type."""
+        files, directory, name = self.files, self.directory, self.factory.name
+        if not self.exists():  # The record of a WAL that was deleted must not outlast a crash below.
+            discard_wal_type(files, directory)
+        wal = IWAL(self.factory.create(files, directory, metadata, log_options, **self.options))
+        try:
+            # A plugin that shares its files with no other needs no record, and may not expect a foreign file.
+            if name == DEFAULT_WAL or any(
+                one.factory.name != name for one in claiming_wals(files, directory)
+            ):
+                write_wal_type(files, directory, name)
+        except BaseException:
+            wal.close()
+            raise
+        return wal
 
     def open(self, index: int, term: int, log_options: LogOptions) -> IWAL:
         """Open the existing WAL at the Raft snapshot with this index and term."""
@@ -78,26 +100,51 @@ def must_join_cluster(config: Config, files: IFiles) -> bool:
     return config.initial_cluster_state == "existing" and is_first_start(config, files)
 
 
-def find_wal(files: IFiles, directory: str) -> SelectedWAL | None:
-    """Return the WAL in a directory, with its plugin's default options, if an installed plugin has one."""
-    default = select_wal(DEFAULT_WAL, files, directory)
+def claiming_wals(files: IFiles, directory: str) -> Iterator[SelectedWAL]:
+    """
+    Yield each installed type that finds its WAL in a directory, with default options; segments first.
+
+    Unlike the other functions here, this changes no file, and so does not finish a conversion.
+    """
+    default = SelectedWAL(SegmentsFactory(), {}, files, directory)
     if default.exists():
-        return default
-    plugins = installed_plugins(IWALFactory).values() if files.list(directory) else ()
-    return next(filter(SelectedWAL.exists, (default._replace(factory=one) for one in plugins)), None)
+        yield default
+    for name, factory in installed_plugins(IWALFactory).items() if files.list(directory) else ():
+        if name != DEFAULT_WAL and (wal := default._replace(factory=factory)).exists():
+            yield wal
+
+
+def recorded_wal_type(files: IFiles, directory: str) -> str:
+    """Return the type that a directory records; empty if there is no record, or the files contradict it."""
+    finish_wal_replacement(files, directory)
+    name = read_wal_type(files, directory)
+    if not name:
+        return ""
+    if name == DEFAULT_WAL or name in installed_plugins(IWALFactory):
+        return name if select_wal(name, files, directory).exists() else ""
+    return name if any(claiming_wals(files, directory)) else ""
+
+
+def find_wal(files: IFiles, directory: str) -> SelectedWAL | None:
+    """Return the WAL in a directory if its plugin is installed; without a record, the first that fits."""
+    name = recorded_wal_type(files, directory)
+    return next((one for one in claiming_wals(files, directory) if name in ("", one.factory.name)), None)
 
 
 def require_wal(files: IFiles, directory: str) -> SelectedWAL:
     """Return the WAL in a directory, or raise `WALError`."""
     wal = find_wal(files, directory)
     if wal is None:
+        select_wal(DEFAULT_WAL, files, directory).check_wal_plugin()  # names a recorded plugin
         raise WALError(f"There is no WAL in {directory}: check --wal-dir, or install the member's WAL plugin")
     return wal
 
 
 def has_default_wal(directory: DataDirectory) -> bool:
     """Return whether ``member/wal`` holds a WAL of any type, whatever ``--wal-dir`` says."""
-    return find_wal(directory.files, DataDirectory(directory.path).wal) is not None
+    path = DataDirectory(directory.path).wal
+    finish_wal_replacement(directory.files, path)
+    return any(claiming_wals(directory.files, path))
 
 
 def misplaced_wal_error(directory: DataDirectory) -> MemberError:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from twistedetcd.errors import WALError
 from twistedetcd.files.directories import make_directory
+from twistedetcd.files.wal_type import WAL_TYPE_FILE_NAME
 from twistedetcd.interfaces import IFile, IFiles, Recovered
 from twistedetcd.interfaces import LogOptions as LogOptions
 from twistedetcd.util.logger import Logger
@@ -125,7 +126,7 @@ def open_wal(
             older.append((name, file.size()))
             file.close()
         for leftover in files.list(directory):
-            if leftover.endswith(".tmp"):
+            if leftover.endswith(".tmp") and leftover != WAL_TYPE_FILE_NAME:
                 files.remove(os.path.join(directory, leftover))
     except BaseException:
         for segment in segments:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shlex
 from contextlib import ExitStack, closing
 
 from twistedetcd.cli.utl.members import offline_wal_options
@@ -12,11 +13,19 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.wal_directory import OLD_WAL_NAME, finish_wal_replacement, staging_wal_replacement
+from twistedetcd.files.wal_type import discard_wal_type, wal_type_path
 from twistedetcd.interfaces import IWAL, Recovered
 from twistedetcd.member_data.store.detection import has_etcd_database
 from twistedetcd.member_data.store.selection import find_active_store
 from twistedetcd.member_data.wal_reading import read_from_first_usable_snapshot
-from twistedetcd.member_data.wal_selection import raise_deferred_failure, require_wal, select_wal
+from twistedetcd.member_data.wal_selection import (
+    DEFAULT_WAL,
+    claiming_wals,
+    raise_deferred_failure,
+    recorded_wal_type,
+    require_wal,
+    select_wal,
+)
 from twistedetcd.raft.types import ConfState
 
 _SAVE_BYTES = 1 << 20
@@ -31,7 +40,7 @@ def convert_wal(data_dir: str, wal_dir: str, spec: str) -> str:
         The directory with the old WAL's files; empty if the WAL already had that type.
 
     Raises:
-        MemberError: The directory is etcd's, or its WAL is missing, damaged or in use.
+        MemberError: The directory is etcd's, or its WAL is missing, damaged, in use or of an unclear type.
         OSError: Disk I/O failed.
     """
     directory = DataDirectory(data_dir, wal_dir)
@@ -40,10 +49,25 @@ def convert_wal(data_dir: str, wal_dir: str, spec: str) -> str:
         raise MemberError(
             f"{data_dir} is an etcd data directory: start a member on it, or use `import --wal`"
         )
-    if select_wal(spec, directory.files, directory.wal).exists():
+    new = select_wal(spec, directory.files, directory.wal)
+    _require_clear_type(directory)
+    if require_wal(directory.files, directory.wal).factory.name == new.factory.name:
         return ""
     rewrite_wal(directory, spec)
     return os.path.join(directory.wal, OLD_WAL_NAME)
+
+
+def _require_clear_type(directory: DataDirectory) -> None:
+    """Raise `MemberError` if the type would be a guess, since the wrong plugin may read wrong entries."""
+    if recorded_wal_type(directory.files, directory.wal):
+        return
+    names = [one.factory.name for one in claiming_wals(directory.files, directory.wal)]
+    if len(names) > 1:
+        raise MemberError(
+            f"the types {' and '.join(names)} claim the WAL in {directory.wal}, and none is recorded: run "
+            f"`echo TYPE > {shlex.quote(wal_type_path(directory.wal))}` with the type that the member has "
+            f"been using ({DEFAULT_WAL}, if it has no --wal), and convert again"
+        )
 
 
 def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
@@ -73,6 +97,8 @@ def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
             new = new._replace(directory=staging)
             with closing(new.create(content.metadata, offline_wal_options())) as wal:
                 _write_content(wal, base[0], content)
+            if new.factory.name == old.factory.name and not recorded_wal_type(files, directory.wal):
+                discard_wal_type(files, staging)  # A guess must not lock out the member's real plugin.
             digest = _digest(content)
             del content  # so that only one copy is in memory
             with closing(new.open(*base, offline_wal_options())) as wal:
