@@ -1,5 +1,6 @@
 """A member never starts an empty store silently beside existing data."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -10,11 +11,13 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
-from tests.service.support import ServiceCase, config_of, no_file
+from tests.service.support import ServiceCase, config_of, no_file, reactor
+from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data import nearby_data
+from twistedetcd.service import EtcdService
 
 
 class NearbyDataTests(ServiceCase):
@@ -31,9 +34,9 @@ class NearbyDataTests(ServiceCase):
     def warnings(self, events):
         return [text for text in map(formatEvent, events) if "empty data directory" in text]
 
-    def check(self, name=""):
+    def check(self, name="", *flags):
         with captured_logs() as events:
-            nearby_data.check_nearby_data(config_of(str(self.top / name)), LocalFiles())
+            nearby_data.check_nearby_data(config_of(str(self.top / name), *flags), LocalFiles())
         return self.warnings(events)
 
     @inlineCallbacks
@@ -59,6 +62,36 @@ class NearbyDataTests(ServiceCase):
         [warning] = self.check("one.etcd")
         self.assertIn(sibling, warning)
         self.assertEqual([], self.check("chosen"))
+
+    def test_directory_that_is_named_after_another_initial_member_is_not_suggested(self):
+        own, _, _, unknown = map(self.create_member, ("one", "two.etcd", "two", "unknown.etcd"))
+        members = "--initial-cluster=one=http://127.0.0.1:1,two=http://127.0.0.1:2"
+        [warning] = self.check("one.etcd", members, "--initial-advertise-peer-urls=http://127.0.0.1:1")
+        self.assertIn(f"data in {own}, {unknown};", warning)
+
+    @inlineCallbacks
+    def test_directory_is_suggested_only_once_its_member_has_stopped(self):
+        """Only the store is locked if the WAL is elsewhere, and only the WAL if the store is in memory."""
+        for flag in (f"--wal-dir={self.mktemp()}", "--backend=memory"):
+            sibling = self.top / "data"
+            etcd = EtcdService(config_of(str(sibling), flag), reactor)
+            self.services.append(etcd)
+            etcd.startService()
+            yield etcd.ready
+            self.assertEqual([], self.check("one.etcd"))
+            yield etcd.stopService()
+            self.assertEqual(1, len(self.check("one.etcd")))
+            shutil.rmtree(sibling)
+
+    def test_directory_with_a_locked_store_in_a_subdirectory_is_not_suggested(self):
+        lock = f"{self.create_member('data', 'snap/store-1/records')}/member/snap/store-1/{LOCK_FILE}"
+        self.addCleanup(os.close, locked(lock, "the store"))
+        self.assertEqual([], self.check("one.etcd"))
+
+    def test_data_of_debians_etcd_is_refused_while_that_runs_too(self):
+        database = f"{self.create_member('default', 'snap/db')}/member/snap/db"
+        self.addCleanup(os.close, locked(database, database))
+        self.assertRaises(MemberError, self.check)
 
     def test_copies_and_unrelated_entries_are_not_data_directories(self):
         for name in ("member.damaged-1", "member.replaced-1", "lost+found"):

@@ -6,12 +6,17 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 
+from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.locks import lock_database
+from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import IFiles
 from twistedetcd.member_data.store.detection import has_etcd_database
+from twistedetcd.member_data.wal_selection import claiming_wals
 from twistedetcd.util.logger import Logger
 
 SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
@@ -71,6 +76,11 @@ def check_nearby_data(config: Config, files: IFiles) -> None:
         )
     if os.path.basename(path) == f"{config.name}.etcd" or path == _IMAGE_DATA_DIRECTORY:
         found += [one for one in _find_data_directories(files, os.path.dirname(path)) if one != path]
+    found = [
+        one
+        for one in found
+        if not _is_named_after_another_member(config, one) and not _is_in_use(DataDirectory(one, files=files))
+    ]
     if found:
         _log.warn(
             "starting with the empty data directory {path}, although there is a member's data in {found}; "
@@ -78,6 +88,37 @@ def check_nearby_data(config: Config, files: IFiles) -> None:
             path=path,
             found=", ".join(found),
         )
+
+
+def _is_named_after_another_member(config: Config, path: str) -> bool:
+    name = os.path.basename(path).removesuffix(".etcd")
+    return name != config.name and name in config.initial_cluster
+
+
+def _is_in_use(directory: DataDirectory) -> bool:
+    """
+    Return whether a process is known to hold a lock in a data directory.  This changes no file.
+
+    The WAL may be elsewhere and the store may be in memory, so either lock can be the only one.
+    """
+    files, store = directory.files, directory.store
+
+    def check_wal() -> None:
+        if (wal := next(claiming_wals(files, directory.wal), None)) is not None:
+            wal.factory.check_free(files, directory.wal)
+
+    def check_store() -> None:
+        for subdirectory, name in product(("", *store.subdirectories()), (DATABASE_FILE, LOCK_FILE)):
+            if files.exists(path := os.path.join(store.path, subdirectory, name)):
+                os.close(lock_database(path, path, shared=True))
+
+    for check in (check_store, check_wal):
+        try:
+            check()
+        except (OSError, MemberError) as error:  # Any other error, such as a lack of access, proves nothing.
+            if isinstance(error.__cause__, BlockingIOError):
+                return True
+    return False
 
 
 def _find_data_directories(files: IFiles, parent: str) -> Iterator[str]:
