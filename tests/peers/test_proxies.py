@@ -4,12 +4,14 @@ from twisted.internet.protocol import Factory, Protocol
 
 from tests.peers.port_support import CLUSTER, OTHER, OURS, THEIRS, PeerPortCase
 from tests.peers.rafthttp_support import make_transport
-from twistedetcd.peers.proxies import OFFER_GAP_SECONDS_MAX, UNREACHED_SECONDS_MIN
+from twistedetcd.peers import proxies
 from twistedetcd.testing.receiver import RecordingReceiver
 
 BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"
 BAD_GATEWAY = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"
-LONG_ENOUGH_SECONDS = UNREACHED_SECONDS_MIN + 5
+UNREACHED_SECONDS_MIN, OFFER_GAP_SECONDS_MAX = 6, 3
+"""Shorter than the real ones, because each simulated second has several connections."""
+LONG_ENOUGH_SECONDS = UNREACHED_SECONDS_MIN + 3
 
 
 class Downstream(Protocol):
@@ -45,6 +47,10 @@ class ProxiedPeerTests(PeerPortCase):
         self.network.listen(THEIRS, Factory.forProtocol(lambda: Downstream(self.network)))
         self.transport.add_peer(THEIRS, [f"http://member/{THEIRS:x}"])
         self.peer = None
+        self.shortened = [
+            self.patch(proxies, "UNREACHED_SECONDS_MIN", UNREACHED_SECONDS_MIN),
+            self.patch(proxies, "OFFER_GAP_SECONDS_MAX", OFFER_GAP_SECONDS_MAX),
+        ]
 
     def tearDown(self):
         self.stop_peer()
@@ -70,6 +76,8 @@ class ProxiedPeerTests(PeerPortCase):
         self.assertEqual([THEIRS], self.transport.proxied_peer_ids)
 
     def test_peer_is_reported_after_half_a_minute_and_the_protocol_is_not_switched(self):
+        for patch in self.shortened:
+            patch.restore()
         self.start_peer()
         self.assert_never_reported_for(29)
         self.wait_for_report()
@@ -82,6 +90,13 @@ class ProxiedPeerTests(PeerPortCase):
         for identity in ({"member": OTHER}, {"cluster": CLUSTER + 1}):
             self.start_peer(**identity)
             self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+
+    def test_report_ends_when_the_peer_stops(self):
+        self.start_peer()
+        self.wait_for_report()
+        self.stop_peer()
+        self.clock.advance(OFFER_GAP_SECONDS_MAX)
+        self.assert_never_reported_for(1)
 
     def test_offers_with_an_outage_between_them_do_not_add_up(self):
         for _ in range(2):
@@ -120,6 +135,6 @@ class ProxiedPeerTests(PeerPortCase):
 
     def test_swaps_without_a_proxy_are_not_reported(self):
         self.network.stop_listening(THEIRS)
-        for name in ("rafthttp", "auto") * 6:
+        for name in ("rafthttp", "auto") * 3:
             self.start_peer(name, address=THEIRS)
             self.assert_never_reported_for(4)
