@@ -10,9 +10,11 @@ from twisted.internet.error import ConnectionLost
 from tests.peers.port_support import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, RemoteEnd
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.peers.native.connection import PEER_READ_TIMEOUT_SECONDS
+from twistedetcd.peers.native.connection_log import RECOVERED_AFTER_SECONDS
 from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX
 from twistedetcd.peers.native.frames import FrameKind, Lane, frame
 from twistedetcd.testing.receiver import RecordingReceiver
+from twistedetcd.util.log_limit import SUPPRESS_REPEATS_SECONDS
 from twistedetcd.wire import encode_message
 
 ESTABLISHED = "established TCP streaming connection with remote peer"
@@ -54,19 +56,45 @@ class ActiveTests(LostConnectionsCase):
         self.clock.advance(2 * RECONNECT_DELAY_SECONDS_MAX)
         return peer
 
-    def test_each_connection_and_activity_change_is_logged_once(self) -> None:
+    def test_connections_that_open_or_close_together_are_logged_once(self) -> None:
         """A peer that never connected is not logged as lost."""
         self.clock.advance(5.0)
         self.assertEqual(Counter(), self.take_log_counts())
-        for count in (1, 2):
+        for count in (1, 2, 3):
             peer = self.start_peer()
-            self.assertEqual(Counter({ESTABLISHED: 4, ACTIVE: 1}), self.take_log_counts())
+            self.assertEqual(Counter({ESTABLISHED: 1, ACTIVE: 1}), self.take_log_counts())
             self.assertEqual((True, count - 1), (self.statistics.active, self.statistics.disconnections))
+            self.clock.advance(RECOVERED_AFTER_SECONDS)
             peer.stop()
             self.clock.advance(1.0)
-            self.assertEqual(Counter({LOST: 4, INACTIVE: 1}), self.take_log_counts())
+            self.assertEqual(Counter({LOST: 1, INACTIVE: 1}), self.take_log_counts())
             self.assertEqual((False, count), (self.statistics.active, self.statistics.disconnections))
         self.assertEqual(0, self.statistics.received_failures, "it closed them in order")
+
+    def restart_peer(self, times: int) -> None:
+        for _ in range(times):
+            self.start_peer().stop()
+            self.clock.advance(1.0)
+
+    def test_peer_that_keeps_failing_at_once_is_logged_rarely_but_always_counted(self) -> None:
+        self.restart_peer(2)
+        self.take_log_counts()
+        self.restart_peer(5)
+        self.assertLessEqual(set(self.take_log_counts().elements()), {ESTABLISHED})
+        self.assertEqual(7, self.statistics.disconnections)
+        self.clock.advance(SUPPRESS_REPEATS_SECONDS)
+        self.restart_peer(1)
+        self.assertEqual(Counter({LOST: 1, INACTIVE: 1}), self.take_log_counts())
+        self.start_peer()
+        self.assertEqual(Counter({ESTABLISHED: 1, ACTIVE: 1}), self.take_log_counts())
+
+    def test_stopped_peer_is_logged_as_unreachable_only_with_the_reason_of_the_next_attempt(self) -> None:
+        peer = self.start_peer()
+        self.logged.clear()
+        peer.stop()
+        self.clock.advance(2 * RECONNECT_DELAY_SECONDS_MAX)
+        [warning] = [text for text in self.warnings() if text.startswith("cannot reach")]
+        self.assertIn("refused", warning)
 
     def test_silent_peer_becomes_inactive_after_the_read_timeout(self) -> None:
         self.start_peer()

@@ -13,6 +13,7 @@ from twistedetcd.apply.request import TXN
 from twistedetcd.apply.txn import unpack_txn
 from twistedetcd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from twistedetcd.server.consensus.readindex import ReadKind
+from twistedetcd.server.request_latency import TIMEOUT_LOG_INTERVAL_SECONDS
 
 
 class SlowRequestLogTests(SynchronousTestCase):
@@ -74,3 +75,26 @@ class SlowRequestLogTests(SynchronousTestCase):
         self.assertEqual(2, len(lines), lines)
         self.assertIn('{"key": "p"}', lines[0])
         self.assertIn('{"key": "r"}', lines[1])
+
+    def test_timeouts_during_an_outage_are_logged_at_first_and_then_rarely(self) -> None:
+        self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
+        self.patch(self.running.node.reads, "_request_read_index", lambda context: None)
+        self.wal.holding = True
+        intervals = 2
+        with captured_logs() as events:
+            for _ in range(intervals * int(TIMEOUT_LOG_INTERVAL_SECONDS)):
+                self.running.member.reads.add(
+                    ReadKind.RANGE, lambda call, request: None, Client(), RangeRequest(key=b"r")
+                )
+                self.running.put(b"p")
+                self.running.clock.pump([0.1] * 10)
+        lines = [text for text in map(formatEvent, events) if text.startswith("request stats")]
+        for key in ("p", "r"):
+            self.assertEqual(intervals, sum(f'{{"key": "{key}"}}' in line for line in lines), lines)
+
+    def test_timeout_of_an_internal_request_does_not_hide_that_of_a_client(self) -> None:
+        log, now = self.running.member.slow_request_log, 100.0
+        with captured_logs() as events:
+            for request in (None, RangeRequest(key=b"r")):
+                log.report_timeouts(now, "reads", [(now, request, None)])
+        self.assertEqual(1, len(events))

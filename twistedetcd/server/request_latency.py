@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain
+from math import inf
 from typing import Any
 
 from google.protobuf.message import Message
@@ -23,6 +24,8 @@ SLOW_REQUEST_SECONDS = 0.3
 """The default of ``--warning-unary-request-duration``."""
 LOGGED_CLIENT_ADDRESSES_MAX = 10
 """Client addresses logged for a batch of slow requests, those with the most requests first."""
+TIMEOUT_LOG_INTERVAL_SECONDS = 60.0
+"""Minimum interval between lines about timeouts. In an outage, some request times out at every tick."""
 
 
 class ApplyLatency:
@@ -121,13 +124,25 @@ class SlowRequestLog:
         self._request_timeout_seconds = request_timeout_seconds
         self.threshold_seconds = threshold_seconds
         self.durations = RequestDurations(request_timeout_seconds)
+        self._last_timeout_log_time_by_kind: dict[str, float] = {}
 
     def slow_deadline_cutoff(self, now: float) -> float:
         """Return the threshold for slow requests: one that completes now with an earlier deadline is slow."""
         return now + self._request_timeout_seconds - self.threshold_seconds
 
-    def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:
-        """Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``."""
+    def report_timeouts(self, now: float, kind: str, requests: Iterable[tuple[float, Any, object]]) -> None:
+        """Like `report`, for requests that have timed out, unless their ``kind`` was logged recently."""
+        is_due = now - self._last_timeout_log_time_by_kind.get(kind, -inf) >= TIMEOUT_LOG_INTERVAL_SECONDS
+        if is_due and self.report(now, requests):
+            self._last_timeout_log_time_by_kind[kind] = now
+
+    def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> bool:
+        """
+        Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``.
+
+        Returns:
+            Whether there were any.
+        """
         since = self.slow_deadline_cutoff(now)
         slow_requests = [
             (deadline, request, call)
@@ -154,3 +169,4 @@ class SlowRequestLog:
                 )
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to log slow requests")
+        return bool(slow_requests)

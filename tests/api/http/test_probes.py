@@ -85,9 +85,10 @@ class HealthyProbeTests(ProbeCase):
             "a check that is asked for by its path is not left out",
         )
 
-    def test_unknown_excluded_checks_are_ignored_and_logged(self) -> None:
+    def test_unknown_excluded_checks_are_ignored_and_not_logged_at_every_probe(self) -> None:
         with captured_logs() as events:
             response = self.fetch("/livez?exclude=non_learner&exclude=a%0Ab&exclude=%FF&verbose")
+            self.fetch("/livez?exclude=non_learner")
         self.assertEqual(b"[+]serializable_read ok\nok\n", response.body)
         [logged] = [formatEvent(event) for event in events]
         self.assertEqual(

@@ -22,6 +22,7 @@ from twistedetcd.api.metrics.families import counter, counters, gauges
 from twistedetcd.cluster.alarms import CORRUPT, alarm_name
 from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.logger import Logger
 
 HealthCheck = Callable[[EtcdServer], "str | Deferred[str]"]
@@ -164,6 +165,7 @@ class HealthChecksPage(Page):
         self.path = b"/" + endpoint_name.encode()
         self._probe_results = probe_results
         self._endpoint_name = endpoint_name
+        self._log_limiter = LogLimiter(member.clock)
         self._check_names_by_path = {
             b"/%s/%s" % (endpoint_name.encode(), check.encode()): check for check in checks
         }
@@ -178,7 +180,8 @@ class HealthChecksPage(Page):
         else:
             excluded = set(query.get("exclude", []))
             checks = [check for check in self._check_names_by_path.values() if check not in excluded]
-            if unknown := excluded - set(self._check_names_by_path.values()) - {""}:
+            unknown = excluded - set(self._check_names_by_path.values()) - {""}
+            if unknown and self._log_limiter.should_log("", "unknown names"):
                 _log.warn(
                     "ignoring unknown names in ?exclude=: /{page} has no such checks: {names}",
                     page=self._endpoint_name,

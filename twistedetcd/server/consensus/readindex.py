@@ -214,7 +214,7 @@ class ReadIndex:
             reads = confirmed.popleft().reads
             began = self._now()
             if reads and reads[0].deadline < self._slow_log.slow_deadline_cutoff(began):
-                self._report_if_slow(began, reads)
+                self._slow_log.report(began, _for_slow_log(reads))
             deadlines_by_outcome: dict[tuple[ReadOutcome, ReadKind], list[float]] = defaultdict(list)
             for done, (kind, execute, call, request, deadline) in enumerate(reads):
                 try:
@@ -246,7 +246,7 @@ class ReadIndex:
             self._send_read_index_request(now)
         if expired:
             self.failed_count += len(expired)
-            self._report_if_slow(now, expired)
+            self._slow_log.report_timeouts(now, "reads", _for_slow_log(expired))
             self._fail(expired, TimeoutError())
 
     def close(self, error: EtcdError) -> None:
@@ -261,11 +261,12 @@ class ReadIndex:
         self._contexts_in_flight.clear()
         self._fail(pending, error)
 
-    def _report_if_slow(self, now: float, reads: Sequence[Read]) -> None:
-        self._slow_log.report(now, [(read.deadline, read.request, read.call) for read in reads])
-
     def _fail(self, reads: Sequence[Read], error: EtcdError) -> None:
         for read in reads:
             if read.kind in (ReadKind.RANGE, ReadKind.READ_ONLY_TXN):
                 self._slow_log.durations.record(read.kind, False, [read.deadline], self._now())
             read.call.fail(error.code, error.message)
+
+
+def _for_slow_log(reads: Sequence[Read]) -> list[tuple[float, Any, object]]:
+    return [(read.deadline, read.request, read.call) for read in reads]

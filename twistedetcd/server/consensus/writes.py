@@ -414,8 +414,8 @@ class Writes:
         if overdue:
             self._fail(overdue, lambda write: error_for_deadline(write.deadline))
             with_waiter = (write for write in overdue if write.waiter is not None)
-            self._slow_log.report(
-                now, ((one.deadline, one.request.message, one.waiter) for one in with_waiter)
+            self._slow_log.report_timeouts(
+                now, "writes", ((one.deadline, one.request.message, one.waiter) for one in with_waiter)
             )
 
     def _expire_waiting(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:

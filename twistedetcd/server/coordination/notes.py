@@ -63,6 +63,7 @@ class NoteKeeper:
         self._last_index_at_start = last_index
         self.held_peer_ids = set(notes.unused_ids)
         self._is_unsaved = False
+        self._is_saving_failing = False
 
     def refresh(self, seed_urls: tuple[str, ...]) -> None:
         """Note the current seeds and the members that have started, and repeat a save that has failed."""
@@ -114,11 +115,13 @@ class NoteKeeper:
             self._save(notes).addCallbacks(lambda _: self._on_saved(notes), self._on_save_failed)
 
     def _on_saved(self, notes: MembershipNotes) -> None:
+        self._is_saving_failing = False
         self.held_peer_ids.intersection_update((*notes.unused_ids, *self.notes.unused_ids))
 
     def _on_save_failed(self, failure: Failure) -> None:
         failure.trap(OSError)
-        self._is_unsaved = True
-        self._log.warn(
-            "failed to save the membership notes; retrying: {error}", error=failure.getErrorMessage()
-        )
+        if not self._is_saving_failing:
+            self._log.warn(
+                "failed to save the membership notes; retrying: {error}", error=failure.getErrorMessage()
+            )
+        self._is_saving_failing = self._is_unsaved = True
