@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from traceback import TracebackException
-from typing import Any
+from typing import TYPE_CHECKING, Any, Self
 
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
@@ -26,6 +26,10 @@ class EscapedError(Exception):
 
 class Logger(logger.Logger):  # noqa: TID251
     """A Twisted logger that replaces each unsafe field, or failure, with its escaped text."""
+
+    if TYPE_CHECKING:  # Twisted returns an instance of the subclass, but declares its own class.
+
+        def __get__(self, instance: object, owner: type | None = None) -> Self: ...
 
     def emit(self, level: logger.LogLevel, format: str | None = None, **fields: object) -> None:
         escaped = {name: safe for name, value in fields.items() if (safe := _escape(value)) is not value}
@@ -65,7 +69,7 @@ def _is_safe(text: str) -> bool:
     return "\n" not in text and not _CONTROL_CHARACTERS.search(text)
 
 
-def _messages_in_chain(error: BaseException) -> list[str]:
+def _messages_in_chain(error: Any) -> list[str]:
     """Return the messages of an exception and of its causes, all of which a traceback prints."""
     messages = []
     link: TracebackException | None = TracebackException(type(error), error, None, limit=0)
