@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
@@ -36,12 +37,12 @@ class ChoiceTests(SynchronousTestCase):
         self.assertIsInstance(open_transport(config(NO_TRANSPORT_FLAG), None), NullPeerTransport)
 
     def test_default_transport_speaks_the_native_protocol(self) -> None:
-        self.assertIsInstance(open_transport(config(), None), PeerTransport)
+        self.assertIsInstance(open_transport(config(), Clock()), PeerTransport)
 
     def test_peer_transport_is_configured_to_call_sched_yield_with_and_without_tls(self) -> None:
         secured = config("--listen-peer-urls=https://127.0.0.1:1", "--peer-auto-tls")
         for chosen in (config(), secured):
-            transport: Any = open_transport(chosen, None)
+            transport: Any = open_transport(chosen, Clock())
             self.assertIsInstance(transport._yield_cpu, CPUYielder)
 
     def test_peer_transport_none_is_rejected_for_a_multi_member_cluster(self) -> None:
@@ -91,7 +92,7 @@ class ClockConvertingTransportTests(SynchronousTestCase):
 
     def test_peer_connection_time_is_converted_from_the_reactor_clock_to_the_member_clock(self) -> None:
         """Everything else is delegated to the wrapped transport."""
-        transport: Any = open_transport(config(), None)
+        transport: Any = open_transport(config(), Clock())
         active_times: dict[int, float] = {2: 1_000_000_040.0}
         self.patch(transport, "active_since", active_times.get)
         wrapper = ClockConvertingTransport(transport, lambda: 1_000_000_100.0, lambda: 500.0)
