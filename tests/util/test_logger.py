@@ -14,6 +14,13 @@ from twistedetcd.util.logger import Logger
 TEXTS = ("ann\nforged", "ann\x1b[2K\r\nforged", "{0}\u2028forged", "\udcff\x9b\0forged")
 
 
+class ResponseError(Exception):
+    """Looks attributes up in a response, and so raises `KeyError` for an unknown one."""
+
+    def __getattr__(self, name):
+        return {"status": 500}[name]
+
+
 def caused_by(cause):
     error = RuntimeError("harmless")
     error.__cause__ = cause
@@ -45,6 +52,18 @@ class LoggerTests(SynchronousTestCase):
             for error in (ValueError(text), caused_by(ValueError(text))):
                 self.log.failure("failed, {word}", Failure(error), word="forged")
                 self.assert_safe_in_common_observers(self.events.pop())
+
+    def test_escaped_failure_keeps_its_type_for_observers_that_select_by_it(self):
+        """trial's ``flushLoggedErrors`` does, and many ordinary exceptions have several lines."""
+        self.log.failure("failed", Failure(ValueError("1 validation error\nname")))
+        self.assertIs(ValueError, self.events[0]["log_failure"].check(ValueError))
+
+    def test_logging_an_unusual_failure_does_not_raise(self):
+        own_cause = RuntimeError()
+        own_cause.__cause__ = own_cause
+        for failure in (Failure("no exception"), Failure(ResponseError()), Failure(own_cause)):
+            self.log.failure("failed", failure)
+            self.assertIs(failure, self.events.pop()["log_failure"])
 
     def test_harmless_fields_and_failures_reach_observers_unchanged(self):
         error = ValueError("tab\there")

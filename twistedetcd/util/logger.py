@@ -8,7 +8,6 @@ Python's `logging` would write that as it is, so it could forge a line or contro
 from __future__ import annotations
 
 import re
-from traceback import TracebackException
 from typing import TYPE_CHECKING, Any, Self
 
 from twisted.python.failure import Failure
@@ -21,7 +20,11 @@ _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud80
 
 
 class EscapedError(Exception):
-    """Replaces a logged exception that is unsafe to print. Its message is the escaped traceback."""
+    """
+    Replaces a logged exception that is unsafe to print. Its message is the escaped traceback.
+
+    The failure keeps its ``type``, by which observers such as trial's select failures.
+    """
 
 
 class Logger(logger.Logger):  # noqa: TID251
@@ -57,8 +60,9 @@ def escape_and_indent(text: str) -> str:
 def _escape(value: Any) -> Any:
     """Return a value itself if it is safe to print, and otherwise its replacement."""
     if isinstance(value, Failure):
-        is_safe = all(map(_is_safe, _messages_in_chain(value.value)))
-        return value if is_safe else Failure(EscapedError(escape_and_indent(value.getTraceback())))
+        if all(map(_is_safe, _messages_in_chain(value.value))):
+            return value
+        return Failure(EscapedError(escape_and_indent(value.getTraceback())), value.type)
     if isinstance(value, bytes):  # A format prints their repr.
         return value
     text = safe_str(value)
@@ -71,9 +75,10 @@ def _is_safe(text: str) -> bool:
 
 def _messages_in_chain(error: Any) -> list[str]:
     """Return the messages of an exception and of its causes, all of which a traceback prints."""
-    messages = []
-    link: TracebackException | None = TracebackException(type(error), error, None, limit=0)
-    while link is not None:
-        messages.append(str(link))
-        link = link.__cause__ or link.__context__
-    return messages
+    # Python's `traceback` module would raise for an exception with a careless ``__getattr__``.
+    messages_by_id: dict[int, str] = {}
+    while error is not None and id(error) not in messages_by_id:
+        messages_by_id[id(error)] = safe_str(error)
+        cause = getattr(error, "__cause__", None)  # A failure's value need not be an exception.
+        error = getattr(error, "__context__", None) if cause is None else cause
+    return list(messages_by_id.values())
