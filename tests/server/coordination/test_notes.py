@@ -11,7 +11,7 @@ from twistedetcd.server.coordination.notes import NoteKeeper
 
 
 class FailedSaveTests(SynchronousTestCase):
-    def test_each_run_of_failed_saves_is_logged_once(self):
+    def test_each_run_of_failed_saves_is_logged_when_it_begins_and_when_it_ends(self):
         successes = [False, False, False, True, False, False]
 
         def save(notes):
@@ -21,4 +21,5 @@ class FailedSaveTests(SynchronousTestCase):
         with captured_logs() as events:
             for seed in "aaaabb":
                 keeper.refresh((seed,))
-        self.assertEqual(([], 2), (successes, len(events)))
+        levels = [event["log_level"].name for event in events]
+        self.assertEqual(([], ["warn", "info", "warn"]), (successes, levels))

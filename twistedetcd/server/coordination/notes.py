@@ -115,6 +115,8 @@ class NoteKeeper:
             self._save(notes).addCallbacks(lambda _: self._on_saved(notes), self._on_save_failed)
 
     def _on_saved(self, notes: MembershipNotes) -> None:
+        if self._is_saving_failing:
+            self._log.info("saved the membership notes")
         self._is_saving_failing = False
         self.held_peer_ids.intersection_update((*notes.unused_ids, *self.notes.unused_ids))
 
