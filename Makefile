@@ -23,7 +23,7 @@ T ?= tests
 CORES = $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($(CORES) + 1)))
-# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz, simulate and test-platforms.
+# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz, simulate, mutations and test-platforms.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -50,7 +50,7 @@ MINUTES ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: format clean compare-simulation drills soak berkeleydb tools download-etcd test-platforms
+.PHONY: format clean compare-simulation drills soak berkeleydb tools download-etcd test-platforms mutations
 .DELETE_ON_ERROR:
 
 help:
@@ -74,6 +74,7 @@ help:
 	@echo
 	@echo "Fault injection:"
 	@echo "  make simulate [SEEDS=1-100 MEMBERS='3 5' SECONDS=60]  simulate full clusters with fault injection"
+	@echo "  make mutations [SEEDS=1001-1100 ARGS=no-quorum]  count the seeds that catch each planted stale read"
 	@echo "  make compare-simulation [REVISION=HEAD]  check that a refactoring leaves the simulation unchanged"
 	@echo "  make drills [ARGS='0.7.0 etcd']     count the calls that each disturbance of a real cluster fails"
 	@echo "  make soak [MINUTES=60]              check that nothing grows in a real cluster under constant writes"
@@ -218,6 +219,10 @@ simulate: $(VENV)/dev.stamp
 	    $(BIN)/python -m twistedetcd.testing.simulate --seeds $(SEEDS) --seconds $(SECONDS) \
 	        --members $$members --jobs $(CORES) $(ARGS); \
 	done
+
+mutations: SEEDS ?= 1001-1100
+mutations: $(VENV)/dev.stamp
+	$(BIN)/python -m tests.simulation.detection_rates --seeds $(SEEDS) --jobs $(CORES) $(ARGS)
 
 compare-simulation: REVISION ?= HEAD
 compare-simulation: $(VENV)/dev.stamp

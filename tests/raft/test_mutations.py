@@ -13,6 +13,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.simulation.stale_reads import take_the_shortcut_for_a_learner
 from twistedetcd.raft import acknowledged, election, leader, reads, replication, roles, state
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.raft.node import RawNode
@@ -52,6 +53,7 @@ DETECTIONS: Mapping[str, tuple[Invariant, tuple[int, ...]]] = {
     ),
     "simulator_detects_reads_without_quorum_confirmation": (Invariant.LINEARIZABLE_READS, (17, 11, 5, 12)),
     "simulator_detects_any_follower_confirming_its_own_read": (Invariant.LINEARIZABLE_READS, (5, 9, 11, 69)),
+    "simulator_detects_a_learner_confirming_its_own_read": (Invariant.LINEARIZABLE_READS, (14, 53)),
     "simulator_detects_two_conf_changes_in_flight": (Invariant.CONFIGURATION_OVERLAP, (11, 12, 9, 5, 10)),
     "simulator_detects_heartbeat_commit_above_match_index": (Invariant.SENT_COMMIT_INDEX, (4, 6, 8, 11, 3)),
 }
@@ -190,6 +192,11 @@ class MutationTests(SynchronousTestCase):
     def test_simulator_detects_any_follower_confirming_its_own_read(self) -> None:
         self.patch(reads, "_is_confirmed_by_sender", lambda raft, request: request.sender != NO_MEMBER)
         self.assert_caught()
+
+    def test_simulator_detects_a_learner_confirming_its_own_read(self) -> None:
+        """A learner refuses its clients' linearizable reads, so the cluster simulation cannot see this."""
+        with take_the_shortcut_for_a_learner():
+            self.assert_caught()
 
     def test_simulator_detects_two_conf_changes_in_flight(self) -> None:
         self.patch(leader, "_conf_change_rejection_reason", lambda raft, change, pending: "")

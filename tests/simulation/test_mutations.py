@@ -104,9 +104,9 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_handler_write_that_outlives_its_call": Caught(
         (ABANDONED_WRITE,), ("stalled-wal",), (1, 2, 3, 4)
     ),
-    "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3), seconds=10.0),
+    "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (2, 1, 3), seconds=10.0),
     "detects_watch_header_ahead_of_its_events": Caught(
-        (Rule.RESUMABLE_BY_HEADER,), ("kill",), (3, 6, 7, 10), seconds=10.0
+        (Rule.RESUMABLE_BY_HEADER,), ("kill",), (6, 3, 7, 10), seconds=10.0
     ),
     "detects_linearizable_read_served_from_local_state": Caught(
         (Rule.FRESH, Rule.MONOTONIC), ("network",), (1, 2, 3)
@@ -133,10 +133,10 @@ CAUGHT: Mapping[str, Caught] = {
         ("s to catch up on what its link carries",), ("clock",), (1, 2, 3), seconds=2.0
     ),
     "detects_held_log_that_stays_in_memory": Caught(
-        ("of log in memory",), ("clock",), (1, 2, 5), seconds=2.0
+        ("of log in memory",), ("clock",), (2, 1, 5), seconds=2.0
     ),
     "detects_log_held_for_an_absent_member_without_limit": Caught(
-        ("for absent members",), ("away",), (8, 11)
+        ("for absent members",), ("away",), (2, 22, 6)
     ),
     "detects_log_dropped_during_a_snapshot_transfer": Caught(
         ("snapshots to catch up",), ("clock",), (1, 3, 4), seconds=4.0

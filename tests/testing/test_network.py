@@ -98,6 +98,9 @@ class FaultTests(SynchronousTestCase):
         to = ONE if sender == TWO else TWO
         self.transports[sender].send([Message(kind, to, sender, index=number) for number in range(count)])
 
+    def append(self, index: int) -> Message:
+        return Message(MessageType.APP, to=TWO, sender=ONE, term=1, index=index)
+
     def arrived(self, member: int = TWO) -> list[int]:
         return [message.index for message in self.receivers[member].messages]
 
@@ -173,6 +176,34 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([7], self.arrived(ONE))
         self.clock.advance(0.1)
         self.assertEqual([0, 1, 2], self.arrived())
+
+    def test_delayed_packet_holds_up_the_rest_of_its_lane_but_no_other_lane(self) -> None:
+        self.network.packet_delays.append(lambda packet: 2.0 if packet.message == self.append(1) else 0.0)
+        heartbeat = Message(MessageType.HEARTBEAT, to=TWO, sender=ONE, term=1, index=9)
+        self.transports[ONE].send([self.append(0), self.append(1), self.append(2), heartbeat])
+        self.clock.advance(1.9)
+        self.assertEqual([0, 9], sorted(self.arrived()))
+        self.clock.run_until(self.network.last_delayed_arrival_time + 0.01)
+        self.assertEqual([1, 2], self.arrived()[2:])
+
+    def test_packet_that_is_sent_after_a_delay_has_ended_overtakes_none(self) -> None:
+        self.network.packet_delays.append(lambda packet: 2.0)
+        self.transports[ONE].send([self.append(0)])
+        self.network.packet_delays.clear()
+        self.transports[ONE].send([self.append(1)])
+        self.clock.advance(3.0)
+        self.assertEqual([0, 1], self.arrived())
+
+    def test_delayed_packet_is_lost_with_its_connection_and_holds_up_no_other(self) -> None:
+        self.network.packet_delays.append(lambda packet: 2.0)
+        self.transports[ONE].send([self.append(0)])
+        self.network.packet_delays.clear()
+        self.network.reset(ONE, TWO)
+        self.transports[ONE].send([self.append(1)])
+        self.clock.advance(0.1)
+        self.assertEqual([1], self.arrived())
+        self.clock.advance(3.0)
+        self.assertEqual([1], self.arrived())
 
     def test_slow_dns_delays_traffic_of_a_newly_started_member(self) -> None:
         self.network.dns_delay_seconds = 3.0

@@ -148,6 +148,9 @@ class SimulatedNetwork:
     Attributes:
         faults: Default faults for directions not configured with `set_faults`.
         packet_holds: Active holds; the first that matches a packet captures it.
+        packet_delays: Functions that return how many seconds longer a packet takes; the longest applies.
+            Later packets in its lane wait for it, and it is lost if its connection closes first.
+        last_delayed_arrival_time: When the last packet that one of those functions delayed arrives.
         arrived: Number of delivered packets, by kind.
         dns_delay_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
         packet_trace_hook: Tracing hook, called with each sent packet and its outcome.
@@ -158,6 +161,8 @@ class SimulatedNetwork:
         self.clock = clock
         self.faults = LinkFaults()
         self.packet_holds: list[HeldPacketQueue] = []
+        self.packet_delays: list[Callable[[Packet], float]] = []
+        self.last_delayed_arrival_time = 0.0
         self.dns_delay_seconds = 0.0
         self.packet_trace_hook: Callable[[Packet, str], None] | None = None
         self.arrived = Counter[str]()
@@ -272,7 +277,7 @@ class SimulatedNetwork:
                     self.cut(other, one)
 
     def heal(self) -> None:
-        """Remove partitions and per-direction faults; default faults and holds remain."""
+        """Remove partitions and per-direction faults; default faults, delays and holds remain."""
         self._blocked_directions.clear()
         self._faults_by_direction.clear()
 
@@ -333,6 +338,9 @@ class SimulatedNetwork:
         send_seconds = len(packet.body) / min(faults.bytes_per_second, link.bytes_per_second)
         arrival = self._reserve_link(packet, begin, send_seconds) + link.latency_seconds + extra_delay
         arrival += min_latency + (max_latency - min_latency) * random.random()
+        if self.packet_delays and (seconds := max(delay(packet) for delay in self.packet_delays)):
+            arrival += seconds
+            self.last_delayed_arrival_time = max(self.last_delayed_arrival_time, arrival)
         if faults.reorder and packet.lane != Lane.STREAM and random.random() < faults.reorder:
             arrival += REORDER_DELAY_SECONDS * random.random()
         else:

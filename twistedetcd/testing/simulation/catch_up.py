@@ -92,7 +92,7 @@ class CatchUpPhase:
             machine = self._add_learner(operator)
         elif cluster.leader() is not None and len(cluster.voters()) >= 3:
             machine = self._random.choice([one for one in cluster.machines if one is not cluster.leader()])
-            held_index = _applied_index(machine) if machine.is_serving else 0
+            held_index = machine.applied_index if machine.is_serving else 0
             self._cost = CatchUpCost(self._world.catch_up_limits, held_index)
             machine.kill()
             machine.is_restart_disabled = True
@@ -150,12 +150,7 @@ class CatchUpPhase:
 
     def _is_caught_up(self, machine: Machine) -> bool:
         leader = self._cluster.leader()
-        return leader is not None and machine.is_serving and _applied_index(machine) >= _applied_index(leader)
-
-
-def _applied_index(machine: Machine) -> int:
-    assert machine.process is not None and machine.process.assembly is not None, "the member must be running"
-    return machine.process.assembly.member.node.applied_index
+        return leader is not None and machine.is_serving and machine.applied_index >= leader.applied_index
 
 
 class InstallationHasher:

@@ -116,6 +116,12 @@ class Machine:
         return self.process is not None and self.process.is_serving
 
     @property
+    def applied_index(self) -> int:
+        """The index of the last entry that the member has applied.  It must be running."""
+        assert self.process is not None and self.process.assembly is not None, "the member must be running"
+        return self.process.assembly.member.node.applied_index
+
+    @property
     def paused(self) -> bool:
         """Whether the member process is paused."""
         return self.process is not None and self.process.clock.paused

@@ -2,28 +2,69 @@
 Seeded fault injection: each fault has a random start time, target and duration.
 
 `FAULT_KINDS` lists the faults, and a run may be restricted to a subset. Each fault function returns a
-callable that ends the fault.
+callable that ends the fault. Besides the faults at random times, some begin as a member wins an election.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from random import Random
+from typing import NamedTuple
 
 from twistedetcd.mvcc.write_buffer import BUFFERED_OPERATIONS_MAX
 from twistedetcd.testing.network import LinkFaults
+from twistedetcd.testing.simulation import delays
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.cluster import Cluster
 from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.operator import MembershipOperator
+from twistedetcd.testing.simulation.process import MemberProcess
 
 MEAN_FAULT_INTERVALS_SECONDS = (0.7, 2.0, 3.0, 6.0)
 """The choices for the mean interval between faults; each seed picks one."""
 FAULT_KIND_SUBSET_THRESHOLD = 5
 """With more fault kinds than this, each seed uses a random subset, since faults can mask each other."""
+DELAY_KINDS = ("delay", "failover")
+"""
+These have a schedule of their own, because as two kinds among all they would be absent from most seeds. They
+take turns, because delays in both directions are no longer unequal.
+"""
+MEAN_DELAY_INTERVALS_SECONDS = (0.3, 1.0, 6.0)
+"""The choices for the mean pause between two delays. The longest leaves some seeds to the other faults."""
+ONLY_DELAYS_PROBABILITY = 0.25
+"""The share of seeds without other faults. Those often stop all writes, and a delay then hides nothing."""
+ELECTION_FAULT_PROBABILITIES = (0.0, 0.2, 0.5)
+"""The choices for the share of elections after which a fault begins."""
+MEAN_ELECTION_FAULT_LAG_SECONDS = 0.005
+"""About as long as a new leader needs to commit its first entry."""
 EXCEEDED_QUOTA_BYTES = 1
 
 FaultCleanup = Callable[[], None]
+
+
+class _Schedule(NamedTuple):
+    """Faults that begin at random times."""
+
+    kinds: Sequence[str]
+    mean_interval_seconds: float
+    may_overlap: bool
+    """If not, an interval begins only when the previous fault ends."""
+
+
+def _choose_schedules(kinds: Sequence[str], random: Random) -> list[_Schedule]:
+    """Return a seed's schedules, none of which is empty."""
+    delay_kinds = [kind for kind in kinds if kind in DELAY_KINDS]
+    if delay_kinds and random.random() < ONLY_DELAYS_PROBABILITY:
+        return [_Schedule(delay_kinds, min(MEAN_DELAY_INTERVALS_SECONDS), may_overlap=False)]
+    others = [kind for kind in kinds if kind not in DELAY_KINDS]
+    if len(others) > FAULT_KIND_SUBSET_THRESHOLD:
+        others = random.sample(others, random.randint(2, len(others)))
+    schedules = [
+        _Schedule(others, random.choice(MEAN_FAULT_INTERVALS_SECONDS), may_overlap=True),
+        _Schedule(delay_kinds, random.choice(MEAN_DELAY_INTERVALS_SECONDS), may_overlap=False),
+    ]
+    return [schedule for schedule in schedules if schedule.kinds]
 
 
 class Nemesis:
@@ -51,47 +92,68 @@ class Nemesis:
         self.random = cluster.world.random("nemesis")
         self.client_network = client_network
         self.operator = operator
-        self._enabled_faults = list(kinds)
-        if len(kinds) > FAULT_KIND_SUBSET_THRESHOLD:
-            self._enabled_faults = self.random.sample(
-                self._enabled_faults, self.random.randint(2, len(kinds))
-            )
-        self._mean_fault_interval_seconds = self.random.choice(MEAN_FAULT_INTERVALS_SECONDS)
-        cluster.world.note(
-            "", f"every {self._mean_fault_interval_seconds} s: {', '.join(self._enabled_faults) or 'nothing'}"
-        )
-        self._is_stopped = not kinds
+        if len(cluster.machines) == 1:  # It has no link to delay.
+            kinds = [kind for kind in kinds if kind not in DELAY_KINDS]
+        self._schedules = _choose_schedules(kinds, self.random)
+        self._election_fault_probability = self.random.choice(ELECTION_FAULT_PROBABILITIES)
+        for scheduled, seconds, _ in self._schedules:
+            cluster.world.note("", f"every {seconds} s: {', '.join(scheduled)}")
+        self._is_running = False
         self._cleanup_by_active_fault: dict[int, FaultCleanup] = {}
         self.injected_faults = Counter[str]()
+        cluster.world.on_assembled.append(self._observe_elections)
 
     def start(self) -> None:
-        """Schedule the next fault."""
-        if not self._is_stopped:
-            self.cluster.world.clock.callLater(
-                self.random.expovariate(1 / self._mean_fault_interval_seconds), self._inject_next_fault
-            )
+        """Inject faults until `stop`."""
+        self._is_running = True
+        for schedule in self._schedules:
+            self._schedule_next_fault(schedule)
 
     def stop(self) -> None:
         """End all active faults and stop injecting new ones."""
-        self._is_stopped = True
+        self._is_running = False
         for number in list(self._cleanup_by_active_fault):
             self._end_fault(number)
         for machine in self.cluster.machines:
             machine.cancel_power_cut()
         self.cluster.world.note("", "all faults have ended")
 
-    def _inject_next_fault(self) -> None:
-        if not self._is_stopped:
-            kind = self.random.choice(self._enabled_faults)
-            begin, min_seconds, max_seconds = FAULT_KINDS[kind]
-            end = begin(self)
-            self.injected_faults[kind] += 1
-            number = self.injected_faults.total()
-            self._cleanup_by_active_fault[number] = end
-            self.cluster.world.clock.callLater(
-                self.random.uniform(min_seconds, max_seconds), self._end_fault, number
-            )
-            self.start()
+    def _schedule_next_fault(self, schedule: _Schedule, earliest_seconds: float = 0.0) -> None:
+        def inject_and_continue() -> None:
+            if self._is_running:
+                duration_seconds = self._inject_fault(schedule.kinds)
+                self._schedule_next_fault(schedule, 0.0 if schedule.may_overlap else duration_seconds)
+
+        seconds = earliest_seconds + self.random.expovariate(1 / schedule.mean_interval_seconds)
+        self.cluster.world.clock.callLater(seconds, inject_and_continue)
+
+    def _observe_elections(self, process: MemberProcess) -> None:
+        assert process.assembly is not None, "the member must be initialized"
+        node = process.assembly.member.node
+
+        def on_leader_change(lead: int) -> None:
+            if lead == node.raft.id and self.random.random() < self._election_fault_probability:
+                seconds = self.random.expovariate(1 / MEAN_ELECTION_FAULT_LAG_SECONDS)
+                self.cluster.world.clock.callLater(seconds, self._inject_election_fault)
+
+        node.on_leader_change.append(on_leader_change)
+
+    def _inject_election_fault(self) -> None:
+        kinds = [kind for schedule in self._schedules for kind in schedule.kinds]
+        if self._is_running and kinds:
+            self._inject_fault(kinds)
+
+    def _inject_fault(self, kinds: Sequence[str]) -> float:
+        """Begin a fault of one of these kinds, and return its duration in seconds."""
+        kind = self.random.choice(kinds)
+        begin, min_seconds, max_seconds = FAULT_KINDS[kind]
+        end = begin(self)
+        self.injected_faults[kind] += 1
+        number = self.injected_faults.total()
+        self._cleanup_by_active_fault[number] = end
+        seconds = self.random.uniform(min_seconds, max_seconds)
+        self.cluster.world.clock.callLater(seconds, self._end_fault, number)
+        return seconds
 
     def _end_fault(self, number: int) -> None:
         end = self._cleanup_by_active_fault.pop(number, None)
@@ -196,6 +258,19 @@ def depose_leader(nemesis: Nemesis) -> FaultCleanup:
         cluster.world.network.heal()
 
     return end_fault
+
+
+def delay_messages(nemesis: Nemesis) -> FaultCleanup:
+    """Delay one kind of traffic, or all of it, that one member receives or sends."""
+    return delays.delay_one_member(nemesis.cluster, nemesis.random)
+
+
+def fail_over(nemesis: Nemesis) -> FaultCleanup:
+    """End the leader's term while part of the cluster hears late from the rest."""
+    leader = nemesis.cluster.leader()
+    if leader is None or len(nemesis.cluster.machines) == 1:
+        return _no_op_cleanup
+    return delays.end_term_under_delay(nemesis.cluster, nemesis.random, leader, nemesis.operator)
 
 
 def degrade_network(nemesis: Nemesis) -> FaultCleanup:
@@ -374,6 +449,8 @@ FAULT_KINDS: Mapping[str, tuple[Callable[[Nemesis], FaultCleanup], float, float]
     "pause": (pause, 0.1, 5.0),
     "partition": (partition, 0.5, 8.0),
     "depose": (depose_leader, 4.0, 8.0),
+    "delay": (delay_messages, 1.0, 3.5),
+    "failover": (fail_over, 2.0, 2.5),
     "network": (degrade_network, 1.0, 8.0),
     "silence": (silence_members, 0.1, 1.0),
     "names": (slow_down_dns, 2.0, 15.0),

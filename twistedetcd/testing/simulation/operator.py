@@ -71,11 +71,11 @@ class MembershipOperator:
         if not self.is_changing_membership:
             self._start_membership_change(self._reconcile_membership())
 
-    def transfer_leadership(self) -> None:
-        """Ask the leader to transfer leadership to a random member."""
+    def transfer_leadership(self, candidates: Sequence[Machine] = ()) -> None:
+        """Ask the leader to transfer leadership to a random one of the candidates, or of all members."""
         leader = self._cluster.leader()
         if leader is not None:
-            target = self._random.choice(self._cluster.machines).member_id
+            target = self._random.choice(candidates or self._cluster.machines).member_id
             self._caller.ask(leader, MoveLeaderRequest(targetID=target))
 
     def defragment(self, machine: Machine) -> None:

@@ -36,6 +36,7 @@ from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.operator import MembershipOperator
 from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.read_after_write import ReadAfterWriteClient
 from twistedetcd.testing.simulation.reader import SteadyReader
 from twistedetcd.testing.simulation.renewers import LeaseRenewer
 from twistedetcd.testing.simulation.replication import ReplicationMonitor
@@ -176,6 +177,9 @@ class Simulation:
             for number in range(1, IMPATIENT_CLIENT_COUNT + 1)
             if self._has_faults
         ]
+        self._read_after_write_client = ReadAfterWriteClient(
+            self.cluster, self._new_caller("raw"), renewer_number + IMPATIENT_CLIENT_COUNT + 1
+        )
         self.administrator: Administrator | None = None
         if world.random("users").random() < AUTH_ENABLED_PROBABILITY:
             self.administrator = Administrator(self._new_caller("root"), self._new_caller("ward"), machines)
@@ -241,11 +245,7 @@ class Simulation:
             )
         self._malformed_client.run(seconds)
         self._reader.start()
-        self.nemesis.start()
-        world.clock.advance(seconds)
-        self.nemesis.stop()
-        for impatient_client in self._impatient_clients:
-            impatient_client.stop()
+        self._inject_faults(seconds)
         if not self._wait_for_cluster_recovery():
             world.problem("", f"the cluster did not recover: {cluster.machines}")
             return self._build_simulation_result([])
@@ -274,6 +274,19 @@ class Simulation:
             callers = [self._new_caller(name, NetworkConditions()) for name in ("burst", "bystander")]
             BurstPhase(cluster, callers[0], callers[1], self._counts).run()
         return self._build_simulation_result(self._verify_client_history(healed_at))
+
+    def _inject_faults(self, seconds: float) -> None:
+        """Run the nemesis and the clients that only look for its effects, until the last fault has ended."""
+        world = self.world
+        self._read_after_write_client.start()
+        self.nemesis.start()
+        world.clock.advance(seconds)
+        self.nemesis.stop()
+        self._read_after_write_client.stop()
+        for impatient_client in self._impatient_clients:
+            impatient_client.stop()
+        # A packet that is still on its way can depose a leader, which the later checks would not excuse.
+        world.clock.advance(max(0.0, world.network.last_delayed_arrival_time - world.clock.seconds()))
 
     def _wait_for_cluster_start(self) -> bool:
         machines = self.cluster.machines

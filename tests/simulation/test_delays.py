@@ -1,0 +1,77 @@
+"""The faults that let a member learn late, and the client that looks for their effect."""
+
+from random import Random
+
+from tests.simulation.members import MembershipScenario
+from tests.tiers import quick
+from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, PutResponse, RangeRequest, TxnRequest
+from twistedetcd.testing.simulation import nemesis
+from twistedetcd.testing.simulation.calls import NetworkConditions
+from twistedetcd.testing.simulation.delays import ALL_TRAFFIC, delay_one_member, delay_traffic
+from twistedetcd.testing.simulation.operator import MembershipOperator
+from twistedetcd.testing.simulation.read_after_write import ReadAfterWriteClient
+
+NEVER = (1e9,)
+
+
+@quick
+class DelayTests(MembershipScenario):
+    def new_nemesis(self, *kinds):
+        operator = MembershipOperator(self.caller, self.cluster)
+        return nemesis.Nemesis(self.cluster, kinds, NetworkConditions(), operator)
+
+    def restart_all(self):
+        for machine in self.cluster.machines:
+            machine.kill()
+        self.wait_until_serving()
+        self.run_for(0.1)
+
+    def test_every_delay_takes_a_direction_in_which_its_kind_of_message_travels(self):
+        network, packets = self.world.network, []
+        network.packet_trace_hook = lambda packet, _: packets.append(packet)
+        self.put(b"a")
+        for machine in self.cluster.machines:
+            self.request_and_wait(RangeRequest(key=b"a"), machine)
+            self.request_and_wait(LeaseKeepAliveRequest(ID=1), machine)
+        for seed in range(100):
+            end = delay_one_member(self.cluster, Random(seed))
+            self.assertTrue(any(map(network.packet_delays[0], packets)), self.world.transcript.tail(1))
+            end()
+
+    def test_fault_that_ends_before_its_second_step_disturbs_nothing(self):
+        faults, leader, term = self.new_nemesis(), self.leader, self.cluster.term
+        closed = []
+        self.patch(self.world.network, "reset", lambda *link: closed.append(link))
+        for _ in range(10):
+            nemesis.fail_over(faults)()
+            nemesis.delay_messages(faults)()
+        self.run_for(3.0)
+        self.assertEqual((leader, term, []), (self.leader, self.cluster.term, closed))
+        self.assertEqual([], self.world.network.packet_delays)
+
+    def test_fault_begins_when_a_member_wins_an_election_until_the_nemesis_stops(self):
+        self.patch(nemesis, "MEAN_FAULT_INTERVALS_SECONDS", NEVER)
+        self.patch(nemesis, "ELECTION_FAULT_PROBABILITIES", (1.0,))
+        faults = self.new_nemesis("clock")
+        faults.start()
+        self.restart_all()
+        self.assertEqual({"clock": 1}, faults.injected_faults)
+        faults.stop()
+        self.restart_all()
+        self.assertEqual({"clock": 1}, faults.injected_faults)
+
+    def test_every_other_member_is_asked_when_a_put_is_acknowledged_even_if_it_is_behind(self):
+        follower, leader = self.followers[0], self.leader
+        delay_traffic(self.world, [leader], [follower], ALL_TRAFFIC, 0.7)
+        client = ReadAfterWriteClient(self.cluster, self.caller, 1)
+        client.start()
+        self.run_for(3.0)
+        client.stop()
+        self.run_for(6.0)
+
+        puts = [one for one in self.record.operations if isinstance(one.outcome, PutResponse)]
+        reads = [one for one in self.record.operations if isinstance(one.request, RangeRequest | TxnRequest)]
+        self.assertGreater(len(puts), 10, "the client hurries while a member is behind")
+        for put in puts:
+            asked = [read.member for read in reads if 0 < read.called_at - put.returned_at < 0.0001]
+            self.assertEqual(["m1.1", "m2.1", "m3.1"], sorted([put.member, *asked]))
