@@ -47,6 +47,8 @@ class ReplicationMonitor:
         self._tick_count = 0
         """Ticks at which the member could trim its log. Unlike a clock, this stops while it is paused."""
         self._heard_at_tick: dict[int, int] = {}
+        self._acknowledged_indexes: dict[int, int] = {}
+        """As of the last tick as leader. A deposed leader never trims by later acknowledgements."""
         self._previous_applied_index = 0
         self._was_over_limit = False
         process.peer_transport.on_sent.append(self._on_sent)
@@ -105,6 +107,8 @@ class ReplicationMonitor:
         if member.node.wal_save_elapsed_ticks or member.apply_loop.is_blocked:
             return
         self._tick_count += 1
+        if member.node.is_leader:
+            self._acknowledged_indexes = {id: one.acknowledged_index for id, one in self._followers.items()}
         if self._tick_count % LOG_CHECK_INTERVAL_TICKS == 0:
             excess = self._describe_excess_log(self._previous_applied_index)
             if excess and self._was_over_limit:
@@ -132,8 +136,7 @@ class ReplicationMonitor:
         timeout_seconds = log_holds.PROGRESS_TIMEOUT_SECONDS + PROGRESS_GRACE_SECONDS
         timeout_ticks = timeout_seconds * 1000 / self._machine.config.heartbeat_interval_ms
         return any(
-            self._tick_count - tick < timeout_ticks
-            and (member not in self._followers or self._followers[member].acknowledged_index < index)
+            self._tick_count - tick < timeout_ticks and self._acknowledged_indexes.get(member, 0) < index
             for member, tick in self._heard_at_tick.items()
         )
 
