@@ -54,6 +54,11 @@ class InvertedFactory(proxyForInterface(IWALFactory)):
         return InvertedWAL(self.original.open(*arguments))
 
 
+class ObservingFactory(proxyForInterface(IWALFactory)):
+    name = "observing"
+    options = MappingProxyType({})
+
+
 class WALTypeTests(PluginCase):
     """The member begins with segments that have no record, as after an earlier release."""
 
@@ -86,11 +91,22 @@ class WALTypeTests(PluginCase):
         self.record.write_text("segments")
         self.convert("inverted")
 
-    def test_new_wal_refuses_another_plugin_for_the_same_files_after_restarts(self):
-        for own, other in (("inverted", "segments"), ("segments", "inverted")):
-            self.create_member(own)
-            self.start_with(own)
-            self.assertIn(f"start the member with --wal={own}", self.refusal(other))
+    def test_new_wal_of_a_wrapping_plugin_refuses_the_segments_after_restarts(self):
+        self.create_member("inverted")
+        self.start_with("inverted")
+        self.assertIn("start the member with --wal=inverted", self.refusal("segments"))
+
+    def test_plugin_that_only_observes_the_segments_can_be_added_and_removed(self):
+        """For example, after a restore without ``--wal``."""
+        self.installed["observing"] = ObservingFactory(self.installed["segments"])
+        self.record.write_text("segments")
+        self.assertEqual(ENTRIES, self.start_with("observing"))
+        self.assertFalse(self.record.exists(), "another plugin may have encoded new entries")
+        self.assertEqual(ENTRIES, self.start_with("segments"))
+
+    def test_recorded_segments_refuse_a_plugin_with_other_files(self):
+        self.record.write_text("segments")
+        self.assertIn("start the member with --wal=segments", self.refusal("sqlite"))
 
     def test_conversion_rewrites_the_entries_in_both_directions(self):
         self.convert_to_inverted()
@@ -105,11 +121,6 @@ class WALTypeTests(PluginCase):
         shutil.rmtree(self.data)
         utl("snapshot", "restore", self.root / "db", f"--data-dir={self.data}", "--wal=inverted")
         self.assertIn("--wal=inverted", self.refusal("segments"))
-
-    def test_plugin_is_refused_before_etcds_database_is_converted(self):
-        self.convert_to_inverted()
-        self.convert_back_to_etcd()
-        self.assert_refused("--wal=segments", lambda: self.convert_backend("lmdb", "--wal=inverted"))
 
     def test_without_a_record_the_flag_decides_and_nothing_is_recorded(self):
         self.convert_to_inverted()

@@ -60,10 +60,10 @@ def convert_from_etcd(config: Config) -> None:
         for name in list_segments(files, wal.directory)[-1:]:
             lock_segment(locks.enter_context(closing(files.open(os.path.join(wal.directory, str(name))))))
         if has_etcd_database(store) and find_active_store(store) is None:
-            wal.check_wal_plugin()
             if wal.exists():
                 _stage_converted_store(config, directory)
             else:
+                wal.check_wal_plugin()
                 _check_database_is_empty(store.database, wal.directory)
                 files.remove_directory(store.staged_store_path)
             log_event(_log.info, "kept the original etcd database", path=store.move_etcd_database_aside())
