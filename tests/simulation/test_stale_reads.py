@@ -1,0 +1,52 @@
+"""The simulation catches each planted stale read. `make mutations` measures how often."""
+
+import contextlib
+import io
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.simulation import detection_rates
+from tests.simulation.stale_reads import STALE_READS, catches
+
+SECONDS = 6.0
+SEEDS_MAX = 100
+"""A change to the server alters what a seed does, so later seeds are tried too."""
+
+FAULT_AND_FIRST_SEED = {
+    "late-read": ("delay", 2),
+    "late-response": ("delay", 2),
+    "context-after-election": ("delay", 23),
+    "context-of-repetition": ("delay", 3),
+    "new-leader": ("failover", 3),
+    "earlier-heartbeats": ("failover", 1),
+    "no-quorum": ("failover", 1),
+    "shortcut-among-five": ("failover", 1),
+    "before-apply": ("delay", 2),
+    "one-entry-early": ("delay", 10),
+    "deposed-renewal": ("failover", 1),
+}
+CAUGHT_ELSEWHERE = {
+    "context-after-restart",  # by tests.simulation.test_read_contexts
+    "shortcut-for-learner",  # by tests.raft.test_mutations
+}
+
+
+class StaleReadTests(SynchronousTestCase):
+    def test_delays_expose_every_planted_bug_that_no_directed_test_has_to_catch(self):
+        missed = set(STALE_READS)
+        for name, (kind, first) in FAULT_AND_FIRST_SEED.items():
+            if any(catches(name, seed, [kind], SECONDS) for seed in range(first, first + SEEDS_MAX)):
+                missed.remove(name)
+        self.assertEqual(CAUGHT_ELSEWHERE, missed)
+
+    def test_seed_that_catches_a_bug_finds_nothing_without_it(self):
+        kind, seed = FAULT_AND_FIRST_SEED["no-quorum"]
+        STALE_READS["none"] = STALE_READS["no-quorum"]._replace(plant=contextlib.nullcontext)
+        self.addCleanup(STALE_READS.pop, "none")
+        self.assertFalse(catches("none", seed, [kind], SECONDS))
+
+    def test_table_has_a_row_for_each_chosen_bug(self):
+        with contextlib.redirect_stdout(out := io.StringIO()):
+            detection_rates.main(["--seeds=1-1", "shortcut-for-learner"])
+        _, row = out.getvalue().splitlines()
+        self.assertEqual("shortcut-for-learner 3 0 of 1", " ".join(row.split()))
