@@ -114,8 +114,8 @@ class SnapshotInstallTests(SnapshotScenario):
             return self.caught_up(away)
 
         self.heal()
-        while not has_caught_up_after_hashing():
-            self.run_for(0.0005)
+        clock = self.world.clock
+        self.assertTrue(clock.run_until(clock.seconds() + 20.0, done=has_caught_up_after_hashing))
         self.assertGreater(len(hashes), 1)
         self.assertEqual({expected}, set(hashes))
 

@@ -16,9 +16,9 @@ class Lane(IntEnum):
     """An ordered packet queue between two members; packets in different lanes may overtake each other."""
 
     URGENT = 0
-    """Lane for heartbeats, votes and peer RPCs."""
+    """Lane for heartbeats, votes, acknowledgements, ReadIndex requests and peer RPCs."""
     BULK = 1
-    """Lane for Raft messages other than heartbeats and votes."""
+    """Lane for the other Raft messages."""
     STREAM = 2
     """Lane for database snapshots."""
 

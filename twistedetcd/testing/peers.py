@@ -13,8 +13,9 @@ from zope.interface import implementer
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
 from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
+from twistedetcd.peers.native.frames import URGENT_LANE_TYPES
 from twistedetcd.peers.traffic import report_lost_proposals
-from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
+from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.util.logger import Logger
@@ -127,7 +128,7 @@ class SimulatedTransport:
             if message.to in self.peers or message.to in self._non_peer_sender_ids:
                 for sent in self.on_sent:
                     sent(message)
-                lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
+                lane = Lane.URGENT if message.type in URGENT_LANE_TYPES else Lane.BULK
                 self.send_packet(message.to, lane, "message", encode_message(message))
 
     def can_stream_to(self, member: int) -> bool:

@@ -15,6 +15,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from twistedetcd.interfaces import DirectoryIdentities
+from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, MessageType
 
 PROTOCOL_VERSION: Final = 1
 """The peer protocol version; members with different versions reject each other."""
@@ -129,6 +130,10 @@ class Lane(IntEnum):
     """All other Raft messages."""
     IMAGE = 2
     """A single database snapshot transfer."""
+
+
+URGENT_LANE_TYPES: Final = URGENT_MESSAGE_TYPES | {MessageType.APP_RESP, MessageType.READ_INDEX}
+"""Behind a follower's forwarded writes, its acknowledgements would delay every commit, and its reads."""
 
 
 class Hello(NamedTuple):
