@@ -6,16 +6,18 @@ from functools import partial
 
 from tests.simulation.stale_reads import STALE_READS, catches
 from twistedetcd.testing.seeds import SEEDS_HELP, parse_seeds
-from twistedetcd.testing.simulate import _reduce_garbage_collection
+from twistedetcd.testing.simulate import _make_bounded_int_parser, _reduce_garbage_collection
 
 ROW = "{:<24} {:>7} {:>11}  {}"
 PRINTED_SEEDS_MAX = 8
 
 
 def main(arguments=None):
-    parser = argparse.ArgumentParser(prog="make mutations", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.detection_rates", description=__doc__)
     parser.add_argument("--seeds", type=parse_seeds, required=True, metavar="A-B", help=SEEDS_HELP)
-    parser.add_argument("--jobs", type=int, default=1, help="number of seeds to run in parallel")
+    parser.add_argument(
+        "--jobs", type=_make_bounded_int_parser(1, 1000), default=1, help="number of seeds to run in parallel"
+    )
     parser.add_argument(
         "bugs", nargs="*", metavar="BUG", help=f"any of {', '.join(STALE_READS)}; default: all"
     )

@@ -1,7 +1,7 @@
 """Stale reads to plant in the server. Each is a small change that a maintainer could make by mistake."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -42,17 +42,18 @@ def accept_late_responses_to_repeated_requests():
     return patch.object(ReadIndex, "handle_read_states", forgetting_only_the_answered)
 
 
-def reuse_the_context_after_a_change_of_leader():
-    def start_over_with_all_reads(self):
+def add_queued_reads_to_the_repetition_for_a_new_leader():
+    leader_changed = ReadIndex.leader_changed
+
+    def with_queued_reads(self):
         if self._in_flight:
             self._in_flight, self.queued = self._in_flight + self.queued, []
-            self._next_context -= 1
-            self._send_read_index_request(self._now())
+        leader_changed(self)
 
-    return patch.object(ReadIndex, "leader_changed", start_over_with_all_reads)
+    return patch.object(ReadIndex, "leader_changed", with_queued_reads)
 
 
-def reuse_the_context_of_the_repetition_to_a_new_leader():
+def reuse_the_context_after_a_change_of_leader():
     leader_changed = ReadIndex.leader_changed
 
     def without_advancing(self):
@@ -136,8 +137,8 @@ class StaleRead(NamedTuple):
 STALE_READS = {
     "late-read": StaleRead(confirm_reads_that_arrived_after_the_request, members=3),
     "late-response": StaleRead(accept_late_responses_to_repeated_requests, members=3),
+    "late-read-at-election": StaleRead(add_queued_reads_to_the_repetition_for_a_new_leader, members=3),
     "context-after-election": StaleRead(reuse_the_context_after_a_change_of_leader, members=3),
-    "context-of-repetition": StaleRead(reuse_the_context_of_the_repetition_to_a_new_leader, members=3),
     "context-after-restart": StaleRead(reuse_contexts_after_a_restart, members=5),
     "new-leader": StaleRead(serve_reads_before_a_commit_in_the_term, members=3),
     "earlier-heartbeats": StaleRead(confirm_with_an_earlier_round_of_heartbeats, members=3),
@@ -150,19 +151,26 @@ STALE_READS = {
 }
 
 
+class _FaultsEndedError(Exception):
+    pass
+
+
 class _SimulationWithoutRecovery(Simulation):
     """Ends with the faults, which halves the time. The whole run catches at least as much."""
 
     def _wait_for_cluster_recovery(self):
-        return False
+        raise _FaultsEndedError
 
 
 def catches(name, seed, kinds=tuple(FAULT_KINDS), seconds=SECONDS):
     """Return whether a client sees a stale result in one seed with a planted bug."""
     bug = STALE_READS[name]
-    with bug.plant():
+    with bug.plant(), suppress(_FaultsEndedError):
         simulation = _SimulationWithoutRecovery(seed, bug.members, kinds)
         simulation.run(seconds)
+    # A bug that no longer fits the code raises an exception, which must not pass for a miss.
+    exceptions = [one for one in simulation.world.problems if "Traceback" in one or "unexpectedly" in one]
+    assert not exceptions, f"{name}, seed {seed}: {exceptions[0]}"
     history = History(simulation.client_history.operations, [])
     violations = check(history, simulation.cluster.chronicle.witness())
     return any(violation.rule in STALENESS_RULES for violation in violations)

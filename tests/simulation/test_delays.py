@@ -38,16 +38,46 @@ class DelayTests(MembershipScenario):
             self.assertTrue(any(map(network.packet_delays[0], packets)), self.world.transcript.tail(1))
             end()
 
-    def test_fault_that_ends_before_its_second_step_disturbs_nothing(self):
-        faults, leader, term = self.new_nemesis(), self.leader, self.cluster.term
-        closed = []
-        self.patch(self.world.network, "reset", lambda *link: closed.append(link))
-        for _ in range(10):
-            nemesis.fail_over(faults)()
-            nemesis.delay_messages(faults)()
+    def disturb(self, seconds):
+        """Run each kind of delay for that long, three times; count the resets and the new terms."""
+        faults, term, resets = self.new_nemesis(), self.cluster.term, []
+        self.patch(self.world.network, "reset", lambda *link: resets.append(link))
+        for begin in (nemesis.fail_over, nemesis.delay_messages) * 3:
+            end = begin(faults)
+            if seconds:
+                self.run_for(seconds)
+            end()
         self.run_for(3.0)
-        self.assertEqual((leader, term, []), (self.leader, self.cluster.term, closed))
         self.assertEqual([], self.world.network.packet_delays)
+        return len(resets), self.cluster.term - term
+
+    def test_delays_also_reset_connections_and_replace_the_leader(self):
+        reset_count, term_count = self.disturb(2.5)
+        self.assertGreater(reset_count, 0)
+        self.assertGreater(term_count, 1)
+
+    def test_fault_that_ends_before_its_second_step_disturbs_nothing(self):
+        self.assertEqual((0, 0), self.disturb(0.0))
+
+    def test_scheduled_delays_do_not_overlap(self):
+        self.patch(nemesis, "MEAN_DELAY_INTERVALS_SECONDS", (0.01,))
+        self.patch(nemesis, "ELECTION_FAULT_PROBABILITIES", (0.0,))
+        faults = self.new_nemesis("delay")
+        faults.start()
+        self.assertFalse(self.cluster.wait_until(lambda: len(self.world.network.packet_delays) > 1, 8.0))
+        self.assertGreater(faults.injected_faults["delay"], 1)
+
+    def test_every_seed_schedules_every_kind_of_a_short_list(self):
+        for seed in range(20):
+            schedules = nemesis._choose_schedules(["crash", "delay"], Random(seed))
+            self.assertEqual([["crash"], ["delay"]], [schedule.kinds for schedule in schedules])
+
+    def test_exception_in_a_round_fails_the_seed(self):
+        client = ReadAfterWriteClient(self.cluster, self.caller, 1)
+        self.patch(client, "_choose_write_and_reads", lambda: 1 / 0)
+        client.start()
+        self.wait_until(lambda: self.world.problems)
+        self.assertIn("ZeroDivisionError", self.world.problems.pop())
 
     def test_fault_begins_when_a_member_wins_an_election_until_the_nemesis_stops(self):
         self.patch(nemesis, "MEAN_FAULT_INTERVALS_SECONDS", NEVER)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from random import Random
+from typing import NamedTuple
 
 from twistedetcd.raft.types import MessageType
 from twistedetcd.testing.packets import Packet
@@ -19,21 +20,31 @@ from twistedetcd.testing.simulation.operator import MembershipOperator
 from twistedetcd.testing.simulation.world import World
 from twistedetcd.util.call_heap import TimedCall
 
-DELAY_SECONDS = (0.3, 0.7, 0.9, 2.5)
-"""The choices for a delay. ReadIndex is repeated after 0.5 s, and an election begins after 1 to 2 s."""
+DELAY_CHOICES_SECONDS = (0.3, 0.7, 0.9, 2.5)
+"""They lie on both sides of a repetition of ReadIndex, after 0.5 s, and of an election, after 1 to 2 s."""
+ALL_TRAFFIC_PROBABILITY = 0.7
+"""The share of delays that hit all traffic in their direction, rather than one kind of message."""
 INBOUND_PROBABILITY = 0.8
-"""The share of delays of all traffic that hit what a member receives, which decides what it knows."""
-RESET_PROBABILITY = 0.6
+"""The share of those that hit what the member receives, which decides what it knows."""
+RESET_PROBABILITY = 0.8
 """The share of delays during which the member's connections are reset."""
-RESET_AFTER_SECONDS = (0.1, 0.3)
-"""The range for that reset: in the silence before the first late packet, so that it looks like a crash."""
-
+RESET_AFTER_RANGE_SECONDS = (0.1, 0.3)
+"""In the silence before the first late packet arrives, a reset looks like the peer's crash."""
 TRANSFER_PROBABILITY = 0.6
-"""The share of terms under a delay that a transfer of leadership ends, rather than the leader's death."""
-TRANSFER_DELAY_SECONDS, TRANSFER_AFTER_SECONDS = (0.5, 0.85), (0.0, 0.4)
-"""The ranges for a transfer. It waits for the last acknowledgements, and fails after an election timeout."""
-DEATH_DELAY_SECONDS, DEATH_AFTER_SECONDS = (0.2, 0.5), (1.0, 2.0)
-"""The ranges for a death. The leader first commits a few rounds of writes over the slow links."""
+"""The share of the leaders that are replaced by a transfer of leadership. The others are killed."""
+
+
+class _Timing(NamedTuple):
+    """The ranges, in seconds, for a delay and for the time from its start until the leader is replaced."""
+
+    delay: tuple[float, float]
+    replace_after: tuple[float, float]
+
+
+TRANSFER_TIMING = _Timing(delay=(0.5, 0.85), replace_after=(0.0, 0.4))
+"""A transfer waits for the last acknowledgements, and fails after an election timeout."""
+KILL_TIMING = _Timing(delay=(0.2, 0.5), replace_after=(1.0, 2.0))
+"""The leader first commits a few rounds of writes over the slow links."""
 
 
 def _is_one_of(*types: MessageType) -> Callable[[Packet], bool]:
@@ -55,7 +66,7 @@ TRAFFIC_KINDS: Mapping[str, Callable[[Packet], bool]] = {
     "ReadIndex responses": _is_one_of(MessageType.READ_INDEX_RESP),
     "peer RPC responses": lambda packet: packet.kind.startswith("answer"),
 }
-"""What a delay can single out. Later packets in the same lane wait too, as on a real connection."""
+"""What a delay can single out. Later packets in the same lane wait too, as in the native transport."""
 TRAFFIC_TO_LEADER = ("acknowledgements", "heartbeat responses", "ReadIndex requests")
 """The other single kinds come from the leader. A delay in the wrong direction would hit nothing."""
 
@@ -80,10 +91,10 @@ def delay_one_member(cluster: Cluster, random: Random) -> Callable[[], None]:
     """Delay what a random member receives or sends; return a function that ends the delay."""
     world, one = cluster.world, random.choice(cluster.machines)
     others = [machine for machine in cluster.machines if machine is not one]
-    traffic = random.choice((ALL_TRAFFIC, random.choice(list(TRAFFIC_KINDS))))
-    if traffic == ALL_TRAFFIC:
-        is_inbound = random.random() < INBOUND_PROBABILITY
+    if random.random() < ALL_TRAFFIC_PROBABILITY:
+        traffic, is_inbound = ALL_TRAFFIC, random.random() < INBOUND_PROBABILITY
     else:
+        traffic = random.choice([kind for kind in TRAFFIC_KINDS if kind != ALL_TRAFFIC])
         is_inbound = (traffic in TRAFFIC_TO_LEADER) == (one is cluster.leader())
     senders, receivers = (others, [one]) if is_inbound else ([one], others)
 
@@ -92,20 +103,20 @@ def delay_one_member(cluster: Cluster, random: Random) -> Callable[[], None]:
         for other in others:
             world.network.reset(one.member_id, other.member_id)
 
-    end_delay = delay_traffic(world, senders, receivers, traffic, random.choice(DELAY_SECONDS))
+    end_delay = delay_traffic(world, senders, receivers, traffic, random.choice(DELAY_CHOICES_SECONDS))
     if random.random() >= RESET_PROBABILITY:
         return end_delay
-    reset = world.clock.callLater(random.uniform(*RESET_AFTER_SECONDS), reset_connections)
+    reset = world.clock.callLater(random.uniform(*RESET_AFTER_RANGE_SECONDS), reset_connections)
     return partial(_end_fault, end_delay, reset)
 
 
-def end_term_under_delay(
+def replace_leader_under_delay(
     cluster: Cluster, random: Random, leader: Machine, operator: MembershipOperator
 ) -> Callable[[], None]:
     """
-    Delay one direction between the largest minority around the leader and the majority, and end the term.
+    Replace the leader, while one direction between its largest possible minority and the rest is delayed.
 
-    Either the leader transfers leadership to the majority, and its own side hears late of the election. Or
+    Either the leader transfers leadership to the majority, and its side learns of the election late. Or
     the leader is killed, and its successor never receives the last commit notices.
 
     Returns:
@@ -116,18 +127,16 @@ def end_term_under_delay(
     random.shuffle(others)
     companion_count = max(0, len(others) // 2 - 1)
     minority, majority = [leader, *others[:companion_count]], others[companion_count:]
+    replace_leader: Callable[[], None]
     if random.random() < TRANSFER_PROBABILITY:
-        seconds, after_seconds = (
-            random.uniform(*TRANSFER_DELAY_SECONDS),
-            random.uniform(*TRANSFER_AFTER_SECONDS),
-        )
-        end_delay = delay_traffic(world, majority, minority, ALL_TRAFFIC, seconds)
-        end_of_term = world.clock.callLater(after_seconds, operator.transfer_leadership, majority)
+        timing, senders, receivers = TRANSFER_TIMING, majority, minority
+        replace_leader = partial(operator.transfer_leadership, majority)
     else:
-        seconds, after_seconds = random.uniform(*DEATH_DELAY_SECONDS), random.uniform(*DEATH_AFTER_SECONDS)
-        end_delay = delay_traffic(world, minority, majority, ALL_TRAFFIC, seconds)
-        end_of_term = world.clock.callLater(after_seconds, leader.kill)
-    return partial(_end_fault, end_delay, end_of_term)
+        timing, senders, receivers = KILL_TIMING, minority, majority
+        replace_leader = leader.kill
+    end_delay = delay_traffic(world, senders, receivers, ALL_TRAFFIC, random.uniform(*timing.delay))
+    replacement = world.clock.callLater(random.uniform(*timing.replace_after), replace_leader)
+    return partial(_end_fault, end_delay, replacement)
 
 
 def _end_fault(end_delay: Callable[[], None], second_step: TimedCall) -> None:

@@ -27,13 +27,16 @@ FAULT_KIND_SUBSET_THRESHOLD = 5
 """With more fault kinds than this, each seed uses a random subset, since faults can mask each other."""
 DELAY_KINDS = ("delay", "failover")
 """
-These have a schedule of their own, because as two kinds among all they would be absent from most seeds. They
-take turns, because delays in both directions are no longer unequal.
+These have a schedule of their own, because as two kinds among all they would be absent from most seeds. On it
+they do not overlap, because two delays in opposite directions would make a link equally slow both ways.
 """
 MEAN_DELAY_INTERVALS_SECONDS = (0.3, 1.0, 6.0)
 """The choices for the mean pause between two delays. The longest leaves some seeds to the other faults."""
 ONLY_DELAYS_PROBABILITY = 0.25
-"""The share of seeds without other faults. Those often stop all writes, and a delay then hides nothing."""
+"""
+The share of the random subsets that have only delays. Other faults often stop the cluster from committing,
+and without a new write, no read can be stale.
+"""
 ELECTION_FAULT_PROBABILITIES = (0.0, 0.2, 0.5)
 """The choices for the share of elections after which a fault begins."""
 MEAN_ELECTION_FAULT_LAG_SECONDS = 0.005
@@ -55,10 +58,10 @@ class _Schedule(NamedTuple):
 def _choose_schedules(kinds: Sequence[str], random: Random) -> list[_Schedule]:
     """Return a seed's schedules, none of which is empty."""
     delay_kinds = [kind for kind in kinds if kind in DELAY_KINDS]
-    if delay_kinds and random.random() < ONLY_DELAYS_PROBABILITY:
-        return [_Schedule(delay_kinds, min(MEAN_DELAY_INTERVALS_SECONDS), may_overlap=False)]
     others = [kind for kind in kinds if kind not in DELAY_KINDS]
     if len(others) > FAULT_KIND_SUBSET_THRESHOLD:
+        if delay_kinds and random.random() < ONLY_DELAYS_PROBABILITY:
+            return [_Schedule(delay_kinds, min(MEAN_DELAY_INTERVALS_SECONDS), may_overlap=False)]
         others = random.sample(others, random.randint(2, len(others)))
     schedules = [
         _Schedule(others, random.choice(MEAN_FAULT_INTERVALS_SECONDS), may_overlap=True),
@@ -266,11 +269,11 @@ def delay_messages(nemesis: Nemesis) -> FaultCleanup:
 
 
 def fail_over(nemesis: Nemesis) -> FaultCleanup:
-    """End the leader's term while part of the cluster hears late from the rest."""
+    """Replace the leader while the traffic from one part of the cluster to the rest is delayed."""
     leader = nemesis.cluster.leader()
     if leader is None or len(nemesis.cluster.machines) == 1:
         return _no_op_cleanup
-    return delays.end_term_under_delay(nemesis.cluster, nemesis.random, leader, nemesis.operator)
+    return delays.replace_leader_under_delay(nemesis.cluster, nemesis.random, leader, nemesis.operator)
 
 
 def degrade_network(nemesis: Nemesis) -> FaultCleanup:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Coroutine
 from itertools import count
+from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
@@ -30,11 +32,12 @@ ROUND_INTERVAL_SECONDS = 0.1
 """Several rounds fit into the shortest delay of a fault."""
 CALM_ROUND_PROBABILITY = 0.1
 """
-The share of rounds that run while no member is a whole round behind. A stale read is unlikely then, and every
-round costs CPU time. A member that is behind holds up the other clients, which saves about as much.
+While all members have applied what any had applied a round earlier, a stale read is unlikely, so only this
+share of the rounds run, to save CPU time. While a member is behind, all rounds run. That costs little in
+total, because the other clients then wait for that member, and make fewer calls.
 """
-LEADER_PROBABILITY = 0.9
-"""The share of writes that go to the leader, which is the first to know that a write is committed."""
+FOREMOST_MEMBER_PROBABILITY = 0.9
+"""The share of writes that go to the member that has applied the most, and so acknowledges them first."""
 REVOCATION_PROBABILITY = 0.25
 """The share of writes that revoke a lease."""
 SPARE_LEASE_COUNT = 3
@@ -48,7 +51,7 @@ class ReadAfterWriteClient:
     """
     Writes on one member, and then at once reads on all others, even if they are cut off or paused.
 
-    A round does not wait for the previous one, so a member that cannot answer does not slow this client down.
+    A round does not wait for the previous one, so a silent member does not slow this client down.
 
     Args:
         cluster: The cluster.
@@ -77,17 +80,24 @@ class ReadAfterWriteClient:
         if (leader := self._cluster.leader()) is None:
             return
         if is_any_behind or self._random.random() < CALM_ROUND_PROBABILITY:
-            Deferred.fromCoroutine(self._run_round(leader))
+            self._run_in_background(self._run_round(leader))
         if len(self._spare_leases) < SPARE_LEASE_COUNT and not self._is_granting:
-            Deferred.fromCoroutine(self._grant_spare_lease(leader))
+            self._run_in_background(self._grant_spare_lease(leader))
 
     def stop(self) -> None:
         """Begin no further round."""
         self._is_stopped = True
 
+    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        Deferred.fromCoroutine(work).addErrback(
+            lambda failure: self._cluster.world.problem(self._caller.name, failure.getTraceback())
+        )
+
     async def _run_round(self, leader: Machine) -> None:
         random, machines = self._random, self._cluster.machines
-        writer = leader if random.random() < LEADER_PROBABILITY else random.choice(machines)
+        serving = (machine for machine in machines if machine.is_serving)
+        foremost = max(serving, key=lambda machine: (machine.applied_index, machine is leader))
+        writer = foremost if random.random() < FOREMOST_MEMBER_PROBABILITY else random.choice(machines)
         write, reads = self._choose_write_and_reads()
         if isinstance(await self._caller.ask(writer, write), Refused | Unknown):
             return

@@ -285,7 +285,7 @@ class Simulation:
         self._read_after_write_client.stop()
         for impatient_client in self._impatient_clients:
             impatient_client.stop()
-        # A packet that is still on its way can depose a leader, which the later checks would not excuse.
+        # A packet that is still in flight can depose a leader, which the later checks would not excuse.
         world.clock.advance(max(0.0, world.network.last_delayed_arrival_time - world.clock.seconds()))
 
     def _wait_for_cluster_start(self) -> bool:
