@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from twisted.trial.unittest import SynchronousTestCase
+
 from tests.simulation.scenario import ClusterScenario
 from tests.tiers import quick
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, PutRequest, PutResponse
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.nemesis import Nemesis, exceed_quota
 from twistedetcd.testing.simulation.operator import MembershipOperator
+from twistedetcd.testing.simulation.run import Simulation
 
 
 @quick
@@ -42,3 +45,12 @@ class HealingTests(ClusterScenario):
         self.reconcile()
         self.wait_until_serving()
         self.put(b"a")
+
+
+@quick
+class LateFaultTests(SynchronousTestCase):
+    def test_recovery_begins_only_when_no_member_is_silent(self) -> None:
+        simulation, silent_seconds = Simulation(1, members=3, kinds=()), 5.0
+        simulation.world.network.silence(simulation.cluster.machines[0].member_id, silent_seconds)
+        simulation._inject_faults(1.0)
+        self.assertEqual(silent_seconds, simulation.world.clock.seconds())

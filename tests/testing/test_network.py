@@ -183,7 +183,7 @@ class FaultTests(SynchronousTestCase):
         self.transports[ONE].send([self.append(0), self.append(1), self.append(2), heartbeat])
         self.clock.advance(1.9)
         self.assertEqual([0, 9], sorted(self.arrived()))
-        self.clock.run_until(self.network.last_delayed_arrival_time + 0.01)
+        self.clock.run_until(self.network.delayed_until + 0.01)
         self.assertEqual([1, 2], self.arrived()[2:])
 
     def test_packet_that_is_sent_after_a_delay_has_ended_overtakes_none(self) -> None:

@@ -150,7 +150,7 @@ class SimulatedNetwork:
         packet_holds: Active holds; the first that matches a packet captures it.
         packet_delays: Functions that return how many seconds longer a packet takes; the longest applies.
             Later packets in its lane wait for it, and it is lost if its connection closes first.
-        last_delayed_arrival_time: When the last packet that one of those functions delayed arrives.
+        delayed_until: When the last `silence` ends, or the last packet arrives that those functions delayed.
         arrived: Number of delivered packets, by kind.
         dns_delay_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
         packet_trace_hook: Tracing hook, called with each sent packet and its outcome.
@@ -162,7 +162,7 @@ class SimulatedNetwork:
         self.faults = LinkFaults()
         self.packet_holds: list[HeldPacketQueue] = []
         self.packet_delays: list[Callable[[Packet], float]] = []
-        self.last_delayed_arrival_time = 0.0
+        self.delayed_until = 0.0
         self.dns_delay_seconds = 0.0
         self.packet_trace_hook: Callable[[Packet, str], None] | None = None
         self.arrived = Counter[str]()
@@ -257,7 +257,8 @@ class SimulatedNetwork:
 
     def silence(self, member: int, seconds: float) -> None:
         """Delay a member's outgoing packets until ``seconds`` from now, keeping its connections open."""
-        self._sends_delayed_until[member] = self.clock.seconds() + seconds
+        self._sends_delayed_until[member] = until = self.clock.seconds() + seconds
+        self.delayed_until = max(self.delayed_until, until)
 
     def partition(self, inside: Iterable[int], outside: Iterable[int], ways: str = "both") -> None:
         """
@@ -340,7 +341,7 @@ class SimulatedNetwork:
         arrival += min_latency + (max_latency - min_latency) * random.random()
         if self.packet_delays and (seconds := max(delay(packet) for delay in self.packet_delays)):
             arrival += seconds
-            self.last_delayed_arrival_time = max(self.last_delayed_arrival_time, arrival)
+            self.delayed_until = max(self.delayed_until, arrival)
         if faults.reorder and packet.lane != Lane.STREAM and random.random() < faults.reorder:
             arrival += REORDER_DELAY_SECONDS * random.random()
         else:

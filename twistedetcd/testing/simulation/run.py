@@ -285,8 +285,8 @@ class Simulation:
         self._read_after_write_client.stop()
         for impatient_client in self._impatient_clients:
             impatient_client.stop()
-        # A packet that is still in flight can depose a leader, which the later checks would not excuse.
-        world.clock.advance(max(0.0, world.network.last_delayed_arrival_time - world.clock.seconds()))
+        # A late packet or a silent member can still depose a leader, which the later checks would not excuse.
+        world.clock.run_until(world.network.delayed_until)
 
     def _wait_for_cluster_start(self) -> bool:
         machines = self.cluster.machines
