@@ -194,7 +194,7 @@ class MutationTests(SynchronousTestCase):
         self.assert_caught()
 
     def test_simulator_detects_a_learner_confirming_its_own_read(self) -> None:
-        """A learner refuses its clients' linearizable reads, so the cluster simulation cannot see this."""
+        """A learner reads only for checks such as readiness, which no simulated client calls."""
         with take_the_shortcut_for_a_learner():
             self.assert_caught()
 

@@ -29,10 +29,8 @@ def main(arguments=None):
         for name in options.bugs or STALE_READS:
             results = pool.map(partial(catches, name), options.seeds)
             seeds = [seed for seed, is_caught in zip(options.seeds, results, strict=True) if is_caught]
-            share, first = (
-                f"{len(seeds)} of {len(options.seeds)}",
-                " ".join(map(str, seeds[:PRINTED_SEEDS_MAX])),
-            )
+            share = f"{len(seeds)} of {len(options.seeds)}"
+            first = " ".join(map(str, seeds[:PRINTED_SEEDS_MAX]))
             print(ROW.format(name, STALE_READS[name].members, share, first), flush=True)
 
 

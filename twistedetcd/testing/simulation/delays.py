@@ -116,8 +116,8 @@ def replace_leader_under_delay(
     """
     Replace the leader, while one direction between its largest possible minority and the rest is delayed.
 
-    Either the leader transfers leadership to the majority, and its side learns of the election late. Or
-    the leader is killed, and its successor never receives the last commit notices.
+    The leader either transfers leadership to the majority, so that its own side learns of the election late,
+    or is killed, so that its successor never receives the last commit notices.
 
     Returns:
         A function that ends the delay.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from itertools import count
 from typing import Any
 
@@ -107,7 +107,7 @@ class ReadAfterWriteClient:
                 for read in reads:
                     self._caller.ask(machine, read)
 
-    def _choose_write_and_reads(self) -> tuple[Message, list[Message]]:
+    def _choose_write_and_reads(self) -> tuple[Message, Sequence[Message]]:
         """Return a write, and the requests that must see its effect."""
         get = RangeRequest(key=KEY)
         read = self._random.choice((get, TxnRequest(success=[RequestOp(request_range=get)])))
