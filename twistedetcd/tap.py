@@ -56,9 +56,8 @@ if TYPE_CHECKING:
     from twistedetcd.cli.tcp_proxy import GatewayConfig
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
-_MALLOC_MMAP_THRESHOLD_BYTES = (
-    8 * 1024 * 1024
-)  # larger allocations do go back to the kernel when they are freed
+# Larger allocations do go back to the kernel when they are freed.
+_MALLOC_MMAP_THRESHOLD_BYTES = 8 * 1024 * 1024
 _MALLOC_TRIM_THRESHOLD_BYTES = 64 * 1024 * 1024  # at the end of the heap
 _GC_ALLOCATION_THRESHOLD = 100_000  # allocations; frequent collections would keep traversing every key
 _ENABLED_PYPY_JIT_OPTIMIZATIONS = "rewrite:virtualize:string:pure:earlyforce:heap"

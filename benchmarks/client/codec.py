@@ -87,9 +87,8 @@ class ResponseParser:
 
     def __init__(self) -> None:
         window = (WINDOW_MAX - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
-        settings = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(
-            2, 0
-        )  # INITIAL_WINDOW_SIZE; no ENABLE_PUSH
+        # Set INITIAL_WINDOW_SIZE, and turn off ENABLE_PUSH.
+        settings = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(2, 0)
         self.out: list[bytes] = [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, window)]
         """Outgoing frames.  The caller writes them to the socket and clears the list."""
         self.window = DEFAULT_WINDOW_BYTES

@@ -100,9 +100,8 @@ class ScanTests(SynchronousTestCase):
         slices = 0
         for seed in range(SEEDS):
             random = Random(seed)
-            self.patch(
-                overlay, "RECORD_BYTES_PER_READ_MAX", random.choice([1, 1 << 20])
-            )  # or all records are large
+            # With a limit of one byte, all records are large.
+            self.patch(overlay, "RECORD_BYTES_PER_READ_MAX", random.choice([1, 1 << 20]))
             self.patch(overlay, "SLICE_BYTES", 1)
             stack = Stack(compaction_batch=2)
             activity = RandomActivity(stack, random)

@@ -13,9 +13,8 @@ LIMITS = PeerConnectionLimits(FRAME_BYTES_MAX)
 def make_transport(name, network, member, limits=LIMITS):
     """Return what ``--peer-transport`` calls ``name``, on an in-memory network."""
     clock, member_network = network.clock, network.at(member)
-    advertised = AdvertisedMemberInfo(
-        "3.6.0", [f"http://{member:x}:2380"]
-    )  # only URLs that etcd parses are sent
+    # Only URLs that etcd parses are sent.
+    advertised = AdvertisedMemberInfo("3.6.0", [f"http://{member:x}:2380"])
     if name == "tcp":
         return PeerTransport(
             clock,

@@ -138,9 +138,8 @@ class AdviceScenario(RestoreScenario):
 
     def keep_own_history(self):
         listing = self.list_histories(self.read_warning("Choose a history"))
-        _, command = max(
-            re.findall(r"reaches revision \d+ at (\S+):\n +(.*)", listing)
-        )  # the one still active
+        # Choose the history that was active last.
+        _, command = max(re.findall(r"reaches revision \d+ at (\S+):\n +(.*)", listing))
         self.paste(command)
 
     def restore_by_hand(self, text, timeline):

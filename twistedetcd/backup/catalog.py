@@ -219,9 +219,8 @@ class Timeline:
             raise BackupKeyError(self.missing_key)
         with self._naming_errors(name):
             chunks = self._backup_target.read(self.directory + name)
-            if (first := next(chunks, b"")).startswith(
-                AGE_MAGIC
-            ):  # The directory was renamed, or is the source.
+            # The directory's name does not show the key if it was renamed, or is itself the source.
+            if (first := next(chunks, b"")).startswith(AGE_MAGIC):
                 raise BackupKeyError(f"{self.directory}{name} is encrypted, but no key file was given")
             yield first
             yield from chunks

@@ -209,9 +209,8 @@ class _PerProcessMirrorState:
         self.get_reactor_mirror = _build_object_in_reactor(session.thread, create_mirror)
         self.loaded_mirror: Mirror | None = None
         self.is_cancelled = False
-        self.unread_events: deque[Event] = (
-            deque()
-        )  # shared by successive loops, so that leaving one loses nothing
+        # Successive loops share this queue, so that leaving one loses nothing.
+        self.unread_events: deque[Event] = deque()
 
     @property
     def reactor_mirror(self) -> Mirror | None:

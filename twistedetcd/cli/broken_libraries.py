@@ -51,9 +51,8 @@ def _broken_distribution(error: Exception) -> str | None:
     frames = [frame for frame, _ in walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>"]
     modules = [(frame.f_globals.get("__name__"), frame.f_globals.get("__file__")) for frame in frames]
     if isinstance(error, ImportError):
-        modules.append(
-            (error.name, error.path)
-        )  # A module that is missing, or is an extension, has no frame.
+        # A module that is missing, or is an extension, has no frame.
+        modules.append((error.name, error.path))
     for module, file in reversed(modules):
         for package, distribution in _DISTRIBUTION_BY_PACKAGE.items():
             # These libraries are packages.  A plain file of that name is the user's, and hides the library.

@@ -350,9 +350,8 @@ class Connection(Protocol):
             )
             return call
         if not self._http2_connection.streams:
-            self._keepalive_tracker.last_activity_at = (
-                self._clock.seconds()
-            )  # keepalive ignores time without RPCs
+            # Keepalive ignores time without RPCs.
+            self._keepalive_tracker.last_activity_at = self._clock.seconds()
         headers = self._encoded_headers_by_path.get(path)
         if headers is None:
             headers = self._encoded_headers_by_path[path] = encode(

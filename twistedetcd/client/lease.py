@@ -209,9 +209,8 @@ class Lease:
         """
         require_reactor_thread(self._clock)
         if self.is_revoking:
-            return self._revoke_waiters.wait().addErrback(
-                _ignore_etcd_error
-            )  # the first caller sees any failure
+            # The first caller sees any failure.
+            return self._revoke_waiters.wait().addErrback(_ignore_etcd_error)
         if self.is_over:
             self.stop()
             return succeed(None)
@@ -232,9 +231,8 @@ class Lease:
                 or self._clock.seconds() - started_at > REVOKE_RETRY_WINDOW_SECONDS
             ):
                 raise
-            await self._channel.call(
-                LEASE_REVOKE_RPC_PATH, request, REVOKE_RETRY_WINDOW_SECONDS
-            )  # revoking twice is harmless
+            # Revoking twice is harmless.
+            await self._channel.call(LEASE_REVOKE_RPC_PATH, request, REVOKE_RETRY_WINDOW_SECONDS)
 
     def _on_revoke_finished(self, result: object) -> None:
         failure = result if isinstance(result, Failure) else None

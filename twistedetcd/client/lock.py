@@ -200,9 +200,8 @@ class Lock:
         return held
 
     def _wake_next_local_waiter(self, _: object = None) -> None:
-        if (
-            self._in_process_lock.waiting
-        ):  # waiters that all fail immediately would otherwise overflow the stack
+        # Waiters that all fail immediately would otherwise overflow the stack.
+        if self._in_process_lock.waiting:
             self._client.clock.callLater(0, self._in_process_lock.release)
         else:
             self._in_process_lock.release()

@@ -151,9 +151,8 @@ class MirrorReplica:
         self._mirror_ended_signal = OneShotSignal()
         self._attached_iterator_count = 0
         self._events_pending_iteration: deque[Event] = deque()  # applied, but not yet yielded
-        self._records_seen_by_iterators: RecordsByKey | None = (
-            None  # what readers know, if records has advanced without them
-        )
+        # What readers know, if records has advanced without them.
+        self._records_seen_by_iterators: RecordsByKey | None = None
         self._event_waiters: Waiters[None] = Waiters()
         self._backpressure_waiters: Waiters[None] = Waiters()
         self._latest_update = _RecordsUpdate(())
@@ -173,9 +172,8 @@ class MirrorReplica:
             except EtcdError as error:
                 if not is_transient_error(error) or client.channel.closed:
                     raise
-                if (
-                    not self._last_applied_revision
-                ):  # report an unreachable cluster to those who wait, and keep trying
+                # Report an unreachable cluster to those who wait, and keep trying.
+                if not self._last_applied_revision:
                     for waiting in (self.loaded, self.synced, self._event_waiters):
                         waiting.notify(Failure(error))
                 self._raise_if_ended()

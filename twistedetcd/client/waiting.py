@@ -70,9 +70,8 @@ class OneShotSignal(Waiters[None]):
         Otherwise a caller that polls ``wait().called`` would leak one Deferred per poll.
         """
         if self._waiter_deferreds:
-            fields = vars(
-                self._waiter_deferreds[-1]
-            )  # Twisted has renamed the list; under an unknown name, keep it
+            # Twisted has renamed the list; under an unknown name, keep it.
+            fields = vars(self._waiter_deferreds[-1])
             if not fields.get("_callbacks", fields.get("callbacks", True)):
                 reference = weakref.ref(self._waiter_deferreds.pop())
                 if (waiter := reference()) is not None:

@@ -17,9 +17,8 @@ class KeyAttachments:
 
     def __init__(self) -> None:
         self.lease_of: dict[bytes, int] = {}
-        self._keys_by_lease: dict[
-            int, OOTreeSet[bytes]
-        ] = {}  # ordered, to avoid sorting a large lease's keys
+        # The sets are ordered, to avoid sorting a large lease's keys.
+        self._keys_by_lease: dict[int, OOTreeSet[bytes]] = {}
 
     def attach(self, key: bytes, lease_id: int) -> None:
         """Attach a key to a lease, detaching it from its previous lease."""

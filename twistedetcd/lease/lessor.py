@@ -26,9 +26,8 @@ from twistedetcd.util.statistics import Histogram
 
 TTL_MAX_SECONDS = 9_000_000_000
 EXPIRY_SCAN_LEASES_MAX = 5000  # leases examined per expiry scan
-LEASES_TO_STAGGER_EXPIRY_MIN = (
-    1000  # a new leader spreads out expiry times if it has at least this many leases
-)
+# A new leader spreads out expiry times if it has at least this many leases.
+LEASES_TO_STAGGER_EXPIRY_MIN = 1000
 EXPIRIES_PER_SECOND_MAX = 750  # expiry rate after spreading; three quarters of the revocation rate limit
 _LEASES_PER_WORK_SLICE = 1000
 _NO_PRIMARY_EPOCH: Final = 0  # the era of a lease whose expiry this member has never tracked

@@ -66,9 +66,8 @@ def rewrite_for_new_cluster(backend: IBackend, membership: JoinInfo, bump: int) 
     voters = ConfState(tuple(one.id for one in membership.members))
     meta = consistent_index_records(len(membership.members), 1, voters)
     bumped = revision_bump_batch(last + bump, mark_compacted=True) if bump else {}
-    cluster: dict[bytes, bytes | None] = {
-        REQUIRED_APPLIERS_KEY: None
-    }  # the new members negotiate appliers again
+    # The new members negotiate appliers again.
+    cluster: dict[bytes, bytes | None] = {REQUIRED_APPLIERS_KEY: None}
     backend.write(
         {
             MEMBERS: members,

@@ -126,8 +126,9 @@ def user_key_of(record: bytes) -> bytes:
 _PRECOMPUTED_ENCODING_COUNT = 1024
 _PROTOBUF_KEY_FIELD_HEADERS = tuple(b"\n" + varint(length) for length in range(_PRECOMPUTED_ENCODING_COUNT))
 _ENCODED_VERSION_FIELDS = tuple(b"\x20" + varint(version) for version in range(_PRECOMPUTED_ENCODING_COUNT))
+# An empty value is omitted.
 _PROTOBUF_VALUE_FIELD_HEADERS = (
     b"",
     *(b"*" + varint(size) for size in range(1, _PRECOMPUTED_ENCODING_COUNT)),
-)  # an empty value is omitted
+)
 _UINT64_MASK = 2**64 - 1

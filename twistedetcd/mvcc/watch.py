@@ -90,9 +90,8 @@ class Watches:
         """Groups that match a large revision and have yet to be moved out of `_synced_watches`."""
         self._large_revision_cohort = WatchIndex(0)
         """The groups that have left `_synced_watches`; they wait for the other held groups."""
-        self._future_revision_watches: OOBTree[tuple[int, int], Watch] = (
-            OOBTree()
-        )  # by start revision and arrival order
+        # The key is the start revision and the order of arrival.
+        self._future_revision_watches: OOBTree[tuple[int, int], Watch] = OOBTree()
         self._lagging_watches: dict[Watch, None] = {}  # lagging watches not yet in a cohort
         self._lagging_cohorts: dict[int, WatchIndex] = {}
         """
@@ -310,9 +309,8 @@ class Watches:
 
     def _hold_groups_at_large_revision(self, main: int) -> None:
         """Mark the watch groups affected by a very large revision to read its events from the store later."""
-        if (
-            main < self._large_revision_tracker.first_revision
-        ):  # the first watch was added during this revision
+        # If this holds, the first watch was added during this revision.
+        if main < self._large_revision_tracker.first_revision:
             self._mark_synced_as_lagging(main)
             return
         synced = self._synced_watches

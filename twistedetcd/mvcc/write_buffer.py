@@ -24,9 +24,8 @@ from twistedetcd.util.work import SLICE_BYTES
 
 BUFFERED_OPERATIONS_MAX = 100_000
 BUFFERED_BYTES_MAX = 64 * 1024 * 1024
-BUFFERED_RECORD_REMOVALS_MAX = (
-    10_000  # far below BUFFERED_OPERATIONS_MAX, so compaction cannot block proposals
-)
+# This is far below BUFFERED_OPERATIONS_MAX, so compaction cannot block proposals.
+BUFFERED_RECORD_REMOVALS_MAX = 10_000
 RECORDS_PER_CHUNK_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
 RECORD_CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
 RECORD_BYTES_PER_READ_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call

@@ -69,9 +69,8 @@ class GRPCProtocol(Protocol):
         self._queued_output_bytes = 0
         self._is_reading_enabled = True
         self._is_closing = False
-        self._has_scheduled_postponed_reads = (
-            False  # postponed reads are scheduled for the next reactor iteration
-        )
+        # Whether postponed reads are scheduled for the next reactor iteration.
+        self._has_scheduled_postponed_reads = False
         self._selected_write_method: Callable[[bytes], bool]  # returns whether everything was sent
 
     def connectionMade(self) -> None:
@@ -168,9 +167,8 @@ class GRPCProtocol(Protocol):
             self.drain()
         elif action is KeepaliveAction.ABORT:
             self.transport.abortConnection()
-        is_active = (
-            now - self._keepalive_tracker.last_activity_at < CHECK_INTERVAL_SECONDS
-        )  # it would be woken again at once
+        # An active connection would be woken again at once.
+        is_active = now - self._keepalive_tracker.last_activity_at < CHECK_INTERVAL_SECONDS
         if is_active or draining or not self._is_reading_enabled or self.grpc.has_pending_io:
             return None
         return min(self.grpc.deadline, self._keepalive_tracker.next_deadline)

@@ -45,14 +45,12 @@ class Turn:
         self._eagerly_flushed_connections: set[Flushable] | None = None
         """The connections flushed since `write_soon` was called; ``None`` outside that mode."""
         self._are_turn_callbacks_due = False  # there is work to do before writing
-        self._is_reading_or_flushing = (
-            False  # a read or flush is in progress, and will schedule what is needed
-        )
+        # Whether a read or flush is in progress, which will schedule what is needed.
+        self._is_reading_or_flushing = False
         self._is_flush_scheduled = False
         self._last_call_connection: object = None  # the connection that received the last call
-        self._batch_call_count = self._previous_batch_call_count = (
-            0  # calls in the current batch and in the previous one
-        )
+        # Calls in the current batch and in the previous one.
+        self._batch_call_count = self._previous_batch_call_count = 0
 
     def before_writing(self, work: Callable[[], None]) -> None:
         """Call ``work`` at the end of each turn, before output is written.  It must not raise."""

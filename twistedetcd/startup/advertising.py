@@ -22,9 +22,8 @@ from twistedetcd.util.logger import Logger
 ROUTE_TABLE_PATH = "/proc/net/route"
 """Linux's IPv4 routing table; addresses are hexadecimal, in host byte order."""
 _SIOCGIFADDR = 0x8915  # netdevice(7)
-_INTERFACE_REQUEST_STRUCT = struct.Struct(
-    "16sH2x4s16x"
-)  # a name; then the family, the port and the address of a sockaddr_in
+# A name; then the family, the port and the address of a sockaddr_in.
+_INTERFACE_REQUEST_STRUCT = struct.Struct("16sH2x4s16x")
 _log = Logger()
 
 

@@ -119,14 +119,11 @@ class _DiscoveryRegistration:
         self._config = config
         self._discovery_channel = channel
         self._clock = clock
-        token_prefix = normpath(
-            f"{REGISTRY_KEY_PREFIX}/{config.discovery_token}"
-        )  # etcd normalizes the path too
+        # etcd normalizes the path too.
+        token_prefix = normpath(f"{REGISTRY_KEY_PREFIX}/{config.discovery_token}")
         self._size_key = f"{token_prefix}/_config/size"
-        self._members_key_range = (
-            f"{token_prefix}/members/".encode(),
-            f"{token_prefix}/members0".encode(),
-        )  # 0 follows the slash
+        # The character 0 follows the slash.
+        self._members_key_range = (f"{token_prefix}/members/".encode(), f"{token_prefix}/members0".encode())
         local_id = member_id(config.initial_advertise_peer_urls, config.discovery_token)
         self._local_registration_key = f"{token_prefix}/members/{local_id:x}"
         self._member_peer_urls = ",".join(

@@ -16,9 +16,8 @@ class Intervals:
     """
 
     def __init__(self) -> None:
-        self._interval_ends_by_start: OOBTree[bytes, bytes | None] = (
-            OOBTree()
-        )  # start to end; None is unbounded
+        # An end of None is unbounded.
+        self._interval_ends_by_start: OOBTree[bytes, bytes | None] = OOBTree()
         self.added_interval_count = 0
 
     def add(self, start: bytes, end: bytes | None) -> None:

@@ -284,9 +284,8 @@ class TimeSlicedReadTests(APICase):
         self.running.propose("delete_range", DeleteRangeRequest(key=b"k", range_end=b"l"))
         for _ in range(8):
             self.running.one_turn()
-        self.patch(
-            self.running.store._index, "count_at_revision", lambda key, end, main: None
-        )  # as for an old revision
+        # The index has no count, as for an old revision.
+        self.patch(self.running.store._index, "count_at_revision", lambda key, end, main: None)
         for fields in (
             {"count_only": True, "revision": before},
             {"limit": 1, "revision": before},

@@ -31,10 +31,8 @@ KEYS = int(os.environ.get("CLUSTER_KEYS", "60000"))
 PUTS_IN_FLIGHT = 1000
 
 
-LONG_TIMEOUTS = (
-    "--heartbeat-interval=300",
-    "--election-timeout=3000",
-)  # all share one thread, on a busy machine
+# All members share one thread, on a busy machine.
+LONG_TIMEOUTS = ("--heartbeat-interval=300", "--election-timeout=3000")
 
 
 class MembersTests(TestCase):

@@ -44,9 +44,8 @@ from twistedetcd.util.work import SliceBudget
 
 _parse_range_request = RangeRequest.FromString
 _RANGE_KEY_TAG = 0x0A
-_ENCODED_SERIALIZABLE_TRUE = (
-    b"\x38\x01"  # field 7 of a RangeRequest; those that clients use together end with it
-)
+# Field 7 of a RangeRequest; the fields that clients use together end with it.
+_ENCODED_SERIALIZABLE_TRUE = b"\x38\x01"
 
 
 class KV:

@@ -64,10 +64,8 @@ class BackupKeys:
     def _decrypt(self, source: IO[bytes], output: IO[bytes]) -> None:
         try:
             pyrage.decrypt_io(source, output, self._identities)
-        except (
-            pyrage.DecryptError,
-            OSError,
-        ) as error:  # The first is for the header, the second for the rest.
+        except (pyrage.DecryptError, OSError) as error:
+            # pyrage raises DecryptError for the header, and OSError for the rest.
             raise DecryptionError(str(error), is_in_header=not isinstance(error, OSError)) from None
 
 

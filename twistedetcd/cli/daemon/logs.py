@@ -38,23 +38,16 @@ _LOG_LEVEL_BY_NAME = {
     "panic": LogLevel.critical,
     "fatal": LogLevel.critical,
 }
-_EXPLICIT_EVENT_LEVEL_RENAMES = {
-    "critical": "fatal"
-}  # an explicit critical event means that the member stops
-_FAILURE_EVENT_LEVEL_RENAMES = {
-    "critical": "error"
-}  # Twisted logs every failure as critical, even a survivable one
+# An explicit critical event means that the member stops.
+_EXPLICIT_EVENT_LEVEL_RENAMES = {"critical": "fatal"}
+# Twisted logs every failure as critical, even a survivable one.
+_FAILURE_EVENT_LEVEL_RENAMES = {"critical": "error"}
 _TWISTED_NAMESPACE = "twisted"  # only its warnings and errors matter to operators
 _LISTENING_PORT_LOG_PATTERN = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
 """Twisted's port messages, matched by text because legacy log events have no namespace."""
 _TWISTED_PLUGIN_MODULE_PATH = os.path.join("twisted", "plugin.py")
-_LEGACY_LOG_EVENT_KEYS = {
-    "format",
-    "isError",
-    "system",
-    "time",
-    "why",
-}  # what `twisted.python.log` adds to every event
+# What `twisted.python.log` adds to every event.
+_LEGACY_LOG_EVENT_KEYS = {"format", "isError", "system", "time", "why"}
 _EVENT_MEMORY_OVERHEAD_BYTES = 1024  # the memory of an event, apart from its text
 
 

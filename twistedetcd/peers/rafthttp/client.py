@@ -96,9 +96,8 @@ class ClientConnection(HTTPConnection):
 
     def dataReceived(self, data: bytes) -> None:
         super().dataReceived(data)
-        if (
-            self._on_body_data is not None and self._response_body
-        ):  # once per read, so that Raft handles a whole batch
+        # Deliver once per read, so that Raft handles a whole batch.
+        if self._on_body_data is not None and self._response_body:
             self._on_body_data(self._take_response_body())
 
     def _take_response_body(self) -> bytes:

@@ -85,9 +85,8 @@ class ClientConnection(BaseConnection):
         self._highest_stream_id = -1
         self._hpack_decoder = Decoder()
         self._header_fields_by_block: dict[bytes, HeaderFields] = {}
-        settings = SETTINGS_ENTRY_STRUCT.pack(2, 0) + SETTINGS_ENTRY_STRUCT.pack(
-            4, STREAM_RECEIVE_WINDOW
-        )  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
+        # Turn off ENABLE_PUSH, and set INITIAL_WINDOW_SIZE.
+        settings = SETTINGS_ENTRY_STRUCT.pack(2, 0) + SETTINGS_ENTRY_STRUCT.pack(4, STREAM_RECEIVE_WINDOW)
         increment = (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
         self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, increment)]
 
@@ -228,9 +227,8 @@ class ClientConnection(BaseConnection):
             fields = dict(self._hpack_decoder.decode(block))
         except (HeaderBlockError, HeaderListTooLargeError) as error:
             raise ConnectionFaultError(ErrorCode.COMPRESSION_ERROR, str(error)) from error
-        if (
-            self._hpack_decoder.has_table_changed
-        ):  # the HPACK dynamic table changed, so cached blocks are stale
+        # A change of the HPACK dynamic table makes the cached blocks stale.
+        if self._hpack_decoder.has_table_changed:
             self._header_fields_by_block.clear()
         elif len(self._header_fields_by_block) < CACHED_HEADER_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
             self._header_fields_by_block[block] = fields

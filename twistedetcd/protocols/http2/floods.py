@@ -27,14 +27,12 @@ class FloodRateLimit(NamedTuple):
     per_second: float
 
 
-# A client may cancel all its requests at once when a deadline passes, hence the large burst.
-STREAM_RESET_LIMIT = FloodRateLimit(
-    "streams reset before their response", 10_000, 1000
-)  # rapid reset, CVE-2023-44487
+# Limits the rapid reset attack, CVE-2023-44487.  A client may cancel all its requests at once when a deadline
+# passes, hence the large burst.
+STREAM_RESET_LIMIT = FloodRateLimit("streams reset before their response", 10_000, 1000)
 STREAM_ERROR_LIMIT = FloodRateLimit("stream errors", 1000, 100)  # includes provoked resets, CVE-2025-8671
-REFUSED_STREAM_LIMIT = FloodRateLimit(
-    "streams above the limit", 10_000, 1000
-)  # normal until the client sees our SETTINGS
+# Such streams are normal until the client sees our SETTINGS.
+REFUSED_STREAM_LIMIT = FloodRateLimit("streams above the limit", 10_000, 1000)
 SETTINGS_FRAME_LIMIT = FloodRateLimit("SETTINGS frames", 100, 1)  # CVE-2019-9515
 EMPTY_DATA_FRAME_LIMIT = FloodRateLimit("empty DATA frames", 1000, 100)  # CVE-2019-9518
 PRIORITY_FRAME_LIMIT = FloodRateLimit("PRIORITY frames", 1000, 100)  # CVE-2019-9513

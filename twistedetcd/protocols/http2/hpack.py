@@ -17,9 +17,8 @@ Header = tuple[bytes, bytes]
 _STATIC_TABLE: tuple[Header, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)
 _STATIC_INDEX_BY_HEADER = {header: index for index, header in enumerate(_STATIC_TABLE) if index}
 _LAST_STATIC_INDEX = len(_STATIC_TABLE) - 1
-_FIRST_DYNAMIC_INDEX_OCTET = 0x80 | (
-    _LAST_STATIC_INDEX + 1
-)  # an indexed field, the newest in the dynamic table
+# An indexed field, the newest in the dynamic table.
+_FIRST_DYNAMIC_INDEX_OCTET = 0x80 | (_LAST_STATIC_INDEX + 1)
 _TABLE_ENTRY_OVERHEAD_BYTES = 32  # RFC 7541, 4.1
 _STATIC_ENTRY_BYTES_MAX = max(len(name) + len(value) for name, value in _STATIC_TABLE)
 _INTEGER_OCTETS_MAX = 5  # enough for 2**31; a longer encoding is an attack or a bug (RFC 7541, 5.1)

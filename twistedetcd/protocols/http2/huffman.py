@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 
-_state_transition_cache: dict[
-    int, tuple[int, bytes]
-] = {}  # state and octet -> next state and decoded symbols
+# Maps a state and an octet to the next state and the decoded symbols.
+_state_transition_cache: dict[int, tuple[int, bytes]] = {}
 """Cached transitions, at most 256 * 256.  States are stored shifted left by eight bits."""
 
 # Accepting states: at a symbol boundary, or within valid all-ones padding.

@@ -155,9 +155,8 @@ class RequestHeaderReader:
                 stream_id, ErrorCode.ENHANCE_YOUR_CALM, str(error), OVERSIZED_HEADERS_TOKEN_COST
             ) from error
         finally:
-            if (
-                decoder.has_table_changed and self.requests_by_header_block
-            ):  # the same octets would now mean something else
+            # After a change of the table, the same octets would mean something else.
+            if decoder.has_table_changed and self.requests_by_header_block:
                 self._clear_header_block_cache()
 
     def _cache_by_header_block(self, block: bytes, request: Any, extra: PerCallHeaderValues | None) -> None:

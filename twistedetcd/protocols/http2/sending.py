@@ -83,9 +83,8 @@ class FrameSender:
         """Whether new streams are refused."""
         self.has_sent_frames_since_ping = False
         """Whether HEADERS or DATA were sent since this flag was last cleared."""
-        self._streams_ready_to_send: OrderedDict[int, Any] = (
-            OrderedDict()
-        )  # blocked only at the connection level
+        # The streams that are blocked only at the connection level.
+        self._streams_ready_to_send: OrderedDict[int, Any] = OrderedDict()
         self.send_window = DEFAULT_WINDOW_BYTES
         self.queued_response_bytes = 0
         """Queued response bytes, plus a fixed overhead for each blocked stream."""

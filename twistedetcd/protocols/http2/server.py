@@ -242,9 +242,8 @@ class ServerConnection(BaseConnection):
         self._bytes_since_window_update += length
         stream = self.streams.get(stream_id)
         if stream is None:
-            if (
-                stream_id in self._locally_reset_stream_ids
-            ):  # sent before the peer saw our RST_STREAM (RFC 9113, 5.1)
+            # The frame was sent before the peer saw our RST_STREAM (RFC 9113, 5.1).
+            if stream_id in self._locally_reset_stream_ids:
                 if not length:
                     self._flood_token_buckets.spend_tokens(EMPTY_DATA_FRAME_LIMIT, self._last_received_at)
                 return

@@ -57,9 +57,8 @@ TLS_VERSIONS_BY_NAME = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSI
 
 _CA_NAMES_BYTES_MAX = 63 * 1024
 """A certificate request holds 64 KiB, including its list of signature algorithms."""
-_SSL_MODE_NO_AUTO_CHAIN = (
-    0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
-)
+# Send the certificates in the file, not also trusted ones.
+_SSL_MODE_NO_AUTO_CHAIN = 0x8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -268,9 +267,8 @@ class _ClientConnectionCreator:
             ip_address(host)
         except ValueError:
             with suppress(UnicodeError):  # an invalid name such as a..b fails to resolve anyway
-                self._sni_hostname = host.removesuffix(".").encode(
-                    "idna"
-                )  # the dot is not sent (RFC 6066, 3)
+                # A trailing dot is not sent (RFC 6066, 3).
+                self._sni_hostname = host.removesuffix(".").encode("idna")
                 self._expected_hostname = self._sni_hostname.decode()
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:

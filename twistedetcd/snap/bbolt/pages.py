@@ -20,14 +20,12 @@ META_PAGE_FLAG: Final = 0x04
 
 PAGE_HEADER_STRUCT: Final = Struct("<QHHI")  # number, flags, count of elements, overflow
 PAGE_HEADER_BYTES: Final = 16
-ELEMENT_HEADER_BYTES: Final = (
-    16  # element header; in a leaf: flags, position, key size and value size, each u32
-)
+# Element header; in a leaf: flags, position, key size and value size, each u32.
+ELEMENT_HEADER_BYTES: Final = 16
 BUCKET_FLAG: Final = 1  # marks a leaf element whose value is a bucket
 
-BUCKET_HEADER_STRUCT: Final = Struct(
-    "<QQ"
-)  # root page, or 0 if the bucket is inline; a counter, which etcd does not use
+# Root page, or 0 if the bucket is inline; a counter, which etcd does not use.
+BUCKET_HEADER_STRUCT: Final = Struct("<QQ")
 
 _META_STRUCT: Final = Struct("<IIIIQQQQQ")  # followed by its checksum
 _CHECKSUM_STRUCT: Final = Struct("<Q")

@@ -79,9 +79,8 @@ class _WatchChecker:
         self._last_revision = 0  # the last revision delivered
         self._delivered_events: set[tuple[int, int, bytes, int]] = set()
         self._last_progress_revision = 0
-        self._was_last_response_complete = (
-            True  # false while more fragments of the last response are expected
-        )
+        # False while more fragments of the last response are expected.
+        self._was_last_response_complete = True
         self._watch_end_reason = ""
         self._compact_revision: int | None = None
 

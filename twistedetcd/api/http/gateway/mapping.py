@@ -29,10 +29,8 @@ _INTEGER_BOUNDS_BY_TYPE = {
     FieldDescriptor.TYPE_INT64: ("int64", -(1 << 63), (1 << 63) - 1),
     FieldDescriptor.TYPE_UINT64: ("uint64", 0, (1 << 64) - 1),
 }
-_QUOTED_INTEGER_TYPES = {
-    FieldDescriptor.TYPE_INT64,
-    FieldDescriptor.TYPE_UINT64,
-}  # JSON's numbers have 53 bits
+# JSON's numbers have 53 bits.
+_QUOTED_INTEGER_TYPES = {FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64}
 _JSON_WHITESPACE = " \t\r\n"
 JSON_SLICE_BYTES = 128 * 1024
 """Bytes encoded or parsed per time slice: about 3 ms with small keys."""
