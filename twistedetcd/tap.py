@@ -401,7 +401,7 @@ class MemberProcess(StandaloneProcess):
     def startService(self) -> None:
         from twisted.internet import reactor
 
-        from twistedetcd.server.coordination.reports import stall_threshold_seconds
+        from twistedetcd.server.messaging.storage_reports import stall_threshold_seconds
 
         try:
             super().startService()

@@ -16,8 +16,8 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.raft.types import Entry
-from twistedetcd.server import request_latency
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
+from twistedetcd.server.requests import request_latency
 from twistedetcd.testing.encodings import noncanonical_encoding, padded_varint, random_message
 from twistedetcd.util.varint import varint
 

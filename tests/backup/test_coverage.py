@@ -8,7 +8,7 @@ from tests.backup.timelines import FilesCase, entry
 from twistedetcd.backup.coverage import DatedPeriod, subtract_intervals
 from twistedetcd.backup.names import CHECKSUM_SUFFIX, SegmentFile, SnapshotFile
 from twistedetcd.backup.segments import Segment, encode_segment
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 
 
 class IntervalTests(SynchronousTestCase):

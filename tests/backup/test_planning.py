@@ -7,7 +7,7 @@ from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.planning import RestorePoint, plan_restores
 from twistedetcd.backup.replay import ReplayGoal
 from twistedetcd.errors import BackupError
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 
 
 class PlanCase(FilesCase):

@@ -16,7 +16,7 @@ from twistedetcd.backup.missing_writes import MissingWritesCheck
 from twistedetcd.backup.time_spans import ClockReading, TimeSpan, state_change_kind
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 
 
 class RecordingCase(SynchronousTestCase):

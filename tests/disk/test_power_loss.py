@@ -45,7 +45,7 @@ from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.raft.types import ConfState, Entry, HardState
 from twistedetcd.schema import KEY, META, RECORD_CHECKSUM
-from twistedetcd.server.bootstrap import consistent_index_records, read_consistent_index
+from twistedetcd.server.start.bootstrap import consistent_index_records, read_consistent_index
 from twistedetcd.server.storage.snapshot_sinks import RecordStreamSink
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.server.storage.store_copy import read_in_batches

@@ -69,7 +69,7 @@ from twistedetcd.schema import (
     META,
     STORAGE_VERSION,
 )
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.util.varint import varint
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wal.reading import verify

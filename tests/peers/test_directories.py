@@ -12,8 +12,8 @@ from twistedetcd.conventions.history import History
 from twistedetcd.interfaces import DirectoryIdentities, IDirectoryChecker, IOriginChecker
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import Message, MessageType
-from twistedetcd.server.coordination.directories import UNLISTED_PEERS_MAX, PeerDirectories
-from twistedetcd.server.coordination.origins import PeerOrigins
+from twistedetcd.server.identity.directories import UNLISTED_PEERS_MAX, PeerDirectories
+from twistedetcd.server.identity.origins import PeerOrigins
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver

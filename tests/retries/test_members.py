@@ -14,9 +14,9 @@ from twistedetcd.backup.writer import TimelineWriter
 from twistedetcd.errors import LongReadEndedError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest, LeaseGrantRequest
+from twistedetcd.server.revisions.autocompaction import AutoCompaction
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import defragmentation
-from twistedetcd.server.storage.autocompaction import AutoCompaction
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap.record_stream import RecordStreamLoader
 from twistedetcd.snap.stores import DBSnapshotStore

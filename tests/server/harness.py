@@ -40,7 +40,7 @@ from twistedetcd.server.consensus.raftnode import RaftLog, RaftRequests
 from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
 from twistedetcd.server.consensus.space_gate import SpaceGate
 from twistedetcd.server.consensus.writes import WriteConditions, Writes
-from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.requests.request_latency import SlowRequestLog
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.startup.assembly import INITIAL_REQUEST_ID_BOUND, MemberAssembly
 from twistedetcd.startup.host import HostEnvironment

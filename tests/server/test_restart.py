@@ -25,8 +25,12 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.bootstrap import ConsistentIndex, check_backend_lists_member, check_wal_covers_backend
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler
+from twistedetcd.server.start.bootstrap import (
+    ConsistentIndex,
+    check_backend_lists_member,
+    check_wal_covers_backend,
+)
 from twistedetcd.util.work import run_to_completion
 
 

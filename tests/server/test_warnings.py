@@ -7,17 +7,17 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from twistedetcd.server.space.quota_warning import quota_warnings
 from twistedetcd.server.space.usage import QuotaUsage
-from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
-from twistedetcd.server.warnings.quota import quota_warnings
-from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
-from twistedetcd.server.warnings.warning_list import (
+from twistedetcd.server.warning_list import (
     POLL_SECONDS,
     REMINDER_SECONDS,
     MemberWarning,
     WarningKind,
     WarningList,
 )
+from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
+from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
 
 
 class WarningListTests(SynchronousTestCase):

@@ -10,7 +10,7 @@ from tests.service.support import ServiceCase, reactor
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.errors import NoSpaceError, StoppedError
 from twistedetcd.member_data import applier_plugins
-from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+from twistedetcd.server.compatibility.applier_negotiation import ApplierNegotiation
 
 
 class InactiveApplierTests(ServiceCase):

@@ -27,7 +27,7 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data import applier_plugins
 from twistedetcd.peers.outages import log_unreachable_peer
 from twistedetcd.server.automation import AutomaticActions
-from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+from twistedetcd.server.compatibility.applier_negotiation import ApplierNegotiation
 from twistedetcd.startup.auto import seed_client
 from twistedetcd.startup.waiting import NeedsOperator, WaitLog
 from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job

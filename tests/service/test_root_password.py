@@ -7,9 +7,9 @@ from twisted.internet.task import deferLater
 from tests.service.support import ServiceCase, reactor
 from twistedetcd.api.http.probes import run_health_check
 from twistedetcd.errors import MemberError, NotCapableError, PermissionDeniedError, StoppedError
-from twistedetcd.server import root_password
-from twistedetcd.server.coordination.capabilities import Capabilities
-from twistedetcd.server.root_password import RootPasswordSetup
+from twistedetcd.server.compatibility.capabilities import Capabilities
+from twistedetcd.server.start import root_password
+from twistedetcd.server.start.root_password import RootPasswordSetup
 
 
 class RootPasswordTests(ServiceCase):

@@ -28,8 +28,8 @@ from twistedetcd.pb.rpc_pb2 import (
     PutRequest,
 )
 from twistedetcd.raft.types import Role
-from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.server.storage.committer import SMALL_BATCH_SECONDS
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.testing.checks import Refused, Unknown

@@ -15,8 +15,8 @@ from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.member_data import applier_plugins
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, PutResponse, SnapshotRequest
-from twistedetcd.server.coordination.applier_activation import is_applier_inactive
-from twistedetcd.server.warnings.warning_list import POLL_SECONDS
+from twistedetcd.server.compatibility.applier_activation import is_applier_inactive
+from twistedetcd.server.warning_list import POLL_SECONDS
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.auto.shell import run_command
 

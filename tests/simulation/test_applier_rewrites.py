@@ -11,7 +11,7 @@ from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.member_data import applier_plugins
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, TxnResponse
-from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation, choose_appliers
+from twistedetcd.server.compatibility.applier_negotiation import ApplierNegotiation, choose_appliers
 
 NONE, OLD, NEW = AgreedAppliers(), AgreedAppliers("uppercase"), AgreedAppliers("uppercase", True)
 

@@ -11,10 +11,11 @@ from tests.simulation.test_slow_leader import SlowLeaderScenario
 from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
-from twistedetcd.server import leadership_avoidance, slow_disk
-from twistedetcd.server.coordination.successor import Candidate
-from twistedetcd.server.coordination.survey import VoterSurvey
-from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
+from twistedetcd.server.leader_change import avoidance as leadership_avoidance
+from twistedetcd.server.leader_change import slow_disk
+from twistedetcd.server.leader_change.avoidance import LeadershipAvoidance
+from twistedetcd.server.leader_change.successor import Candidate
+from twistedetcd.server.leader_change.survey import VoterSurvey
 from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, STORAGE_DELAY_RPC, STORE_HEALTH_RPC
 from twistedetcd.server.messaging.rpc import RPCDispatcher
 from twistedetcd.testing.simulation import avoidance

@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.test_upgrades import CANCEL, UpgradeScenario
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
+from twistedetcd.server.compatibility.versions import VERSION_POLL_SECONDS
 
 FLAG = "--advertise-etcd-version=3.7"
 DOWNGRADE = pb.DowngradeRequest(action=pb.DowngradeRequest.ENABLE, version="3.6")

@@ -15,7 +15,7 @@ from twistedetcd.pb.rpc_pb2 import (
     PutResponse,
     RangeRequest,
 )
-from twistedetcd.server.coordination.transfer import POST_TRANSFER_LINGER_SECONDS
+from twistedetcd.server.leader_change.transfer import POST_TRANSFER_LINGER_SECONDS
 from twistedetcd.testing.simulation.machine import Machine
 
 MOMENT_SECONDS = 0.01

@@ -18,7 +18,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
-from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
+from twistedetcd.server.integrity.corruption import ETCD_HASH_KV_RPC
 from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC, HASH_KV_RPC
 from twistedetcd.server.messaging.receiver import IS_ETCD_RPC_KIND, PeerReceiver
 from twistedetcd.testing.checks import Unknown

@@ -22,7 +22,7 @@ from twistedetcd.server.auto.messages import STATUS_REQUEST, NotInAutoModeError,
 from twistedetcd.server.auto.recognition import describe_wrong_process, have_different_histories
 from twistedetcd.server.auto.removal_notices import gather_removal_evidence, must_stop
 from twistedetcd.server.auto.rivals import RivalWatch
-from twistedetcd.server.coordination.origins import PeerOrigins
+from twistedetcd.server.identity.origins import PeerOrigins
 from twistedetcd.testing.simulation.auto.disasters import Disasters
 from twistedetcd.testing.simulation.auto.forks import recover, restore, take_backup
 from twistedetcd.testing.simulation.cluster import Cluster, build_member_config

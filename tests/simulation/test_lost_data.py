@@ -6,7 +6,7 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
-from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.identity.directories import PeerDirectories
 
 
 def directory(machine):

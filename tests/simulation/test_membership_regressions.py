@@ -22,7 +22,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
-from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.identity.directories import PeerDirectories
 from twistedetcd.testing.checks import Unknown
 from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.simulated_files import SimulatedFiles

@@ -34,16 +34,16 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.progress import Inflights
 from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, ConfState
 from twistedetcd.schema import KEY
-from twistedetcd.server.alarms import AlarmController
-from twistedetcd.server.bootstrap import ConsistentIndex
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.consensus.writes import Writes
-from twistedetcd.server.coordination.publishing import AttributePublisher
+from twistedetcd.server.integrity.alarms import AlarmController
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.manager import Leases
+from twistedetcd.server.reconfiguration.publishing import AttributePublisher
+from twistedetcd.server.start.bootstrap import ConsistentIndex
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.storage.staged_store import StagedStore

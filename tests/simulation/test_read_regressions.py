@@ -12,8 +12,8 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from twistedetcd.raft.types import MessageType
-from twistedetcd.server import slow_disk
 from twistedetcd.server.consensus.readindex import ReadKind
+from twistedetcd.server.leader_change import slow_disk
 from twistedetcd.testing.checks import Refused, Unknown
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.simulation.machine import Machine

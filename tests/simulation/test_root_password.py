@@ -13,7 +13,7 @@ from twistedetcd.errors import NotCapableError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.auth_pb2 import UserAddOptions
 from twistedetcd.raft.types import MessageType
-from twistedetcd.server.coordination.capabilities import Capabilities
+from twistedetcd.server.compatibility.capabilities import Capabilities
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.testing.simulation.auto.forks import recover
 from twistedetcd.testing.simulation.caller import Caller, Record

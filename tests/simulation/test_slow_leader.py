@@ -4,9 +4,9 @@ from tests.simulation.members import MembershipScenario
 from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server import slow_disk
+from twistedetcd.server.leader_change import slow_disk
+from twistedetcd.server.leader_change.slow_disk import TRANSFER_ACTION, SlowDiskMonitor
 from twistedetcd.server.messaging.peer_rpcs import DISK_REPORT_RPC, OVERVIEW_RPC
-from twistedetcd.server.slow_disk import TRANSFER_ACTION, SlowDiskMonitor
 from twistedetcd.testing.network import LinkFaults
 
 

@@ -23,8 +23,8 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Message, MessageType, Snapshot
 from twistedetcd.server import apply_loop
-from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus import log_trimmer
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.server.storage import store_copy
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap import builder

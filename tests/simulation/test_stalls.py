@@ -4,7 +4,7 @@ from tests.simulation.members import MembershipScenario
 from twistedetcd.api.http.probes import CHECKS
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server import stalls
+from twistedetcd.server.leader_change import stalls
 from twistedetcd.testing.simulation.watchers import WATCH_METHOD_PATH
 
 

@@ -17,7 +17,7 @@ from twistedetcd.pb.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
+from twistedetcd.server.compatibility.versions import VERSION_POLL_SECONDS
 from twistedetcd.server.messaging.peer_rpcs import CAPABILITIES_RPC
 from twistedetcd.testing.simulation.machine import Machine
 

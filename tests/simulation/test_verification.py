@@ -12,7 +12,7 @@ from tests.tiers import LONG
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY
-from twistedetcd.server.damage import DamageHandler, Health
+from twistedetcd.server.integrity.damage import DamageHandler, Health
 from twistedetcd.server.messaging.peer_rpcs import STORE_HEALTH_RPC
 
 VERIFY_OFTEN = "--checksum-verify-interval=30s"

@@ -15,7 +15,7 @@ from twistedetcd.member_data.wal_selection import is_first_start
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest, MemberUpdateRequest, MemberUpdateResponse
 from twistedetcd.raft.types import ConfState
 from twistedetcd.schema import CONF_STATE, MEMBERS, META
-from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.start.bootstrap import consistent_index_records
 from twistedetcd.snap import stores
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.machine import Machine

@@ -5,11 +5,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import if_long, quick
 from twistedetcd.mvcc.deletions import LargestDeletion
+from twistedetcd.server.revisions.revision_ages import RevisionAges
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.space.space_manager import SpaceManager
 from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.storage import long_reads
-from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.year import scenario, workload

@@ -25,7 +25,7 @@ from twistedetcd.interfaces import Work
 from twistedetcd.protocols.grpc import Method, Receiver, Request
 from twistedetcd.protocols.grpc.calls import Backlog, Client, ServerCall
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.request_durations import ReadOutcome
+from twistedetcd.server.requests.request_durations import ReadOutcome
 from twistedetcd.server.wait import Rejectable
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback

@@ -98,7 +98,7 @@ SUPPORTED_KINDS = frozenset(
 The request kinds that this version can apply.
 
 A member must stop at an unknown kind, so kinds added since the first release may be proposed only after
-`twistedetcd.server.coordination.capabilities.Capabilities.check` succeeds.
+`twistedetcd.server.compatibility.capabilities.Capabilities.check` succeeds.
 """
 
 ALARM_CHANGE_CAPABILITY = "alarm_change"

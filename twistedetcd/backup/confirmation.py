@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from twistedetcd.backup.time_spans import TimeSpanTracker
 from twistedetcd.errors import EtcdError, TimeoutError
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 
 
 class QuorumConfirmation:

@@ -13,7 +13,7 @@ from twistedetcd.backup.names import SegmentFile, SnapshotFile
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.errors import BackupError, BackupKeyError
-from twistedetcd.server.revision_times import SAMPLE_INTERVAL_SECONDS, SAMPLE_RESOLUTION_MS
+from twistedetcd.server.revisions.revision_times import SAMPLE_INTERVAL_SECONDS, SAMPLE_RESOLUTION_MS
 
 UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 MILLISECOND = timedelta(milliseconds=1)

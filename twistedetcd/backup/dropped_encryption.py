@@ -17,9 +17,9 @@ from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.targets import Target
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import History, is_fork
-from twistedetcd.server.coordination.history_names import HistoryNamer
+from twistedetcd.server.identity.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 
 class EarlierTimeline(NamedTuple):

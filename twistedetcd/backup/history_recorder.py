@@ -10,7 +10,7 @@ from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.retention import RetentionPolicy
 from twistedetcd.backup.writer import TimelineWriter
 from twistedetcd.config import Config
-from twistedetcd.server.coordination.history_names import HistoryNamer
+from twistedetcd.server.identity.history_names import HistoryNamer
 
 
 class HistoryRecorder:

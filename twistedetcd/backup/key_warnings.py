@@ -12,7 +12,7 @@ from twistedetcd.backup.names import KEY_ID_PATTERN
 from twistedetcd.errors import EtcdError
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.messaging.peer_rpcs import BACKUP_KEY_RPC
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 ANNOUNCEMENT_INTERVAL_SECONDS = 10.0
 ANNOUNCEMENT_TTL_SECONDS = 60.0

@@ -9,7 +9,7 @@ from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.restore_advice import format_backup_command
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
 

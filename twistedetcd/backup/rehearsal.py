@@ -23,9 +23,9 @@ from twistedetcd.cluster.members import Member
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import History
 from twistedetcd.server.auto.recognition import have_common_url
-from twistedetcd.server.coordination.history_names import HistoryNamer
+from twistedetcd.server.identity.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.tracebacks import drop_traceback
 
 REHEARSAL_INTERVAL_SECONDS = 600.0

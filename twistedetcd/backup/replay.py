@@ -19,7 +19,7 @@ from twistedetcd.errors import BackupError, EtcdError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.bootstrap import ConsistentIndex
+from twistedetcd.server.start.bootstrap import ConsistentIndex
 from twistedetcd.util.work import run_to_completion
 
 COMPACT_EVERY = 500_000

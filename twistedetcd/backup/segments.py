@@ -14,7 +14,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.backup.names import DIGEST_LENGTH
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 from twistedetcd.util.checksum import crc32c
 
 if sys.version_info >= (3, 14):

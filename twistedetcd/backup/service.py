@@ -33,9 +33,9 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_file
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, Entry
-from twistedetcd.server.coordination.history_names import HistoryNamer
+from twistedetcd.server.identity.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.logger import Logger

@@ -21,7 +21,7 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.revision_times import RevisionSample
+from twistedetcd.server.revisions.revision_times import RevisionSample
 
 STALENESS_MS_MAX = 2000
 BUFFERED_SPANS_MAX = 1000  # during an outage of the target; a dropped span only makes its times unknown

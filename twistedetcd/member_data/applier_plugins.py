@@ -12,8 +12,8 @@ from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import ConfigError, MemberError
 from twistedetcd.interfaces import IApplier
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.applier_wrappers import EagerUnpacker, PluginApplier, RejectionMonitor
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.compatibility.applier_wrappers import EagerUnpacker, PluginApplier, RejectionMonitor
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.logger import Logger
 
 

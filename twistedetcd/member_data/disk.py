@@ -71,7 +71,8 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import META, RECORD_CHECKSUM
-from twistedetcd.server.bootstrap import (
+from twistedetcd.server.consensus.catch_up_log import CatchUpLog
+from twistedetcd.server.start.bootstrap import (
     ConsistentIndex,
     RaftSettings,
     check_advertised_urls,
@@ -83,7 +84,6 @@ from twistedetcd.server.bootstrap import (
     removed_member_ids,
     restore_raft,
 )
-from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.storage import staged_store
 from twistedetcd.server.storage.snapshot_transfer import LoadedState
 from twistedetcd.server.storage.staged_store import StagedStore

@@ -22,8 +22,12 @@ from twistedetcd.member_data.voters import (
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import Snapshot
-from twistedetcd.server.bootstrap import ConsistentIndex, consistent_index_records, read_consistent_index
-from twistedetcd.server.force_new_cluster import force_new_cluster
+from twistedetcd.server.start.bootstrap import (
+    ConsistentIndex,
+    consistent_index_records,
+    read_consistent_index,
+)
+from twistedetcd.server.start.force_new_cluster import force_new_cluster
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.util.logger import Logger

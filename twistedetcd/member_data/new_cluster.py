@@ -24,7 +24,7 @@ from twistedetcd.schema import (
     REQUIRED_APPLIERS_KEY,
     SCHEDULED_COMPACTION_KEY,
 )
-from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.start.bootstrap import consistent_index_records
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.wire import Metadata, encode_metadata
 

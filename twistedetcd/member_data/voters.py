@@ -18,7 +18,7 @@ from twistedetcd.interfaces import Batch
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChangeType, ConfState, Entry, Snapshot
 from twistedetcd.schema import MEMBERS, MEMBERS_REMOVED, META
-from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.start.bootstrap import consistent_index_records
 
 BucketRecordsReader = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
 """Returns the records of one bucket of a database."""

@@ -4,4 +4,6 @@ One etcd member: requests are ordered by raft, saved to the WAL and applied, bat
 Start at ``member``. Safety depends on the order save, send, apply, advance in ``consensus.raftnode``, and on
 the consistent index that ``storage.committer`` writes with each batch. This package depends only on the
 plugin interfaces; `twistedetcd.startup.assembly` passes in their implementations.
+
+The subpackages are by subject, and import only downward, in the order that ``docs/architecture.md`` shows.
 """

@@ -24,7 +24,7 @@ from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.consensus.catch_up_log import ENTRY_OVERHEAD_BYTES, entries_memory_bytes
 from twistedetcd.server.consensus.writes import Writes
-from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
+from twistedetcd.server.requests.request_latency import ApplyLatency, SlowRequestLog
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.logger import Logger

@@ -50,9 +50,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Entry, Snapshot
-from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
-from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
 from twistedetcd.server.consensus.conf_changes import ConfChangeQueue
 from twistedetcd.server.consensus.deadline import BatchDeadline
@@ -63,12 +61,14 @@ from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode, RaftRequest
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.consensus.space_gate import SpaceGate
 from twistedetcd.server.consensus.writes import WriteConditions, Writes
-from twistedetcd.server.coordination.history_names import HistoryNamer
-from twistedetcd.server.coordination.local_role import LocalRole
-from twistedetcd.server.coordination.records import PeerRecords
-from twistedetcd.server.corruption import CheckedStore, CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
-from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
+from twistedetcd.server.identity.history_names import HistoryNamer
+from twistedetcd.server.identity.records import PeerRecords
+from twistedetcd.server.integrity.alarms import AlarmController
+from twistedetcd.server.integrity.corruption import CheckedStore, CorruptionChecker
+from twistedetcd.server.leader_change.avoidance import LeadershipAvoidance
+from twistedetcd.server.leader_change.slow_disk import LeadershipOptions, SlowDiskMonitor
+from twistedetcd.server.leader_change.stalls import MonitoredComponents, StallMonitor
 from twistedetcd.server.leases.manager import LeaseDependencies, Leases
 from twistedetcd.server.member import (
     BackgroundControllers,
@@ -78,18 +78,20 @@ from twistedetcd.server.member import (
     PeriodicTask,
     StorageComponents,
 )
-from twistedetcd.server.refusals import OverloadRejections
-from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
-from twistedetcd.server.revision_times import (
+from twistedetcd.server.reconfiguration.local_role import LocalRole
+from twistedetcd.server.requests.refusals import OverloadRejections
+from twistedetcd.server.requests.request_latency import ApplyLatency, SlowRequestLog
+from twistedetcd.server.requests.streams import StreamRegistry
+from twistedetcd.server.requests.watching import WatchDriver
+from twistedetcd.server.revisions.revision_times import (
     INDEXED_REVISIONS_MAX,
     JOURNAL_RECORD_STRUCT,
     RevisionSampler,
     RevisionTimes,
 )
-from twistedetcd.server.root_password import RootPasswordSetup
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
-from twistedetcd.server.slow_disk import LeadershipOptions, SlowDiskMonitor
-from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
+from twistedetcd.server.start.bootstrap import read_consistent_index
+from twistedetcd.server.start.root_password import RootPasswordSetup
 from twistedetcd.server.storage.committer import (
     SMALL_BATCH_BYTES,
     BackendActivity,
@@ -101,9 +103,7 @@ from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPolicy, SnapshotSource
-from twistedetcd.server.streams import StreamRegistry
 from twistedetcd.server.warnings.conditions import rival_warnings
-from twistedetcd.server.watching import WatchDriver
 from twistedetcd.startup.coordination import (
     CoordinationAssembly,
     LocalMember,

@@ -15,7 +15,7 @@ from twistedetcd.protocols.tls.certificates import (
 )
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions, stat_fingerprint
 from twistedetcd.protocols.tls.fields import Certificate, comparable_name
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.sockets.security import (
     client_tls_options,
     ensure_peer_auto_tls_certificate,

@@ -23,34 +23,34 @@ from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER, Message, Snapshot
 from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.clustering import Clustering, CoordinationComponents, Timeouts
+from twistedetcd.server.compatibility.applier_activation import ApplierActivation
+from twistedetcd.server.compatibility.applier_negotiation import ApplierNegotiation
+from twistedetcd.server.compatibility.capabilities import Capabilities, SavedCapabilities
+from twistedetcd.server.compatibility.etcd_members import GoEtcdGuard, handle_rejection_rpc
+from twistedetcd.server.compatibility.etcd_replication import GoEtcdReplicationGuard
+from twistedetcd.server.compatibility.versions import VersionMonitor, has_unapplied_version
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.consensus.log_trimmer import EXPLICIT_ENTRIES_BYTES_MAX, LogTail, LogTrimmer
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.applier_activation import ApplierActivation
-from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
-from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
-from twistedetcd.server.coordination.clustering import Clustering, CoordinationComponents, Timeouts
-from twistedetcd.server.coordination.etcd_members import GoEtcdGuard, handle_rejection_rpc
-from twistedetcd.server.coordination.etcd_replication import GoEtcdReplicationGuard
-from twistedetcd.server.coordination.fast_failover import FastFailover, LeaderConnection
-from twistedetcd.server.coordination.local_role import LocalRole
-from twistedetcd.server.coordination.membership import Membership
-from twistedetcd.server.coordination.origins import PeerOrigins
-from twistedetcd.server.coordination.publishing import AttributePublisher
-from twistedetcd.server.coordination.records import PeerRecords
-from twistedetcd.server.coordination.survey import VoterSurvey
-from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
-from twistedetcd.server.coordination.transfer import LeadershipTransfer
-from twistedetcd.server.coordination.versions import VersionMonitor, has_unapplied_version
+from twistedetcd.server.identity.origins import PeerOrigins
+from twistedetcd.server.identity.records import PeerRecords
+from twistedetcd.server.leader_change.fast_failover import FastFailover, LeaderConnection
+from twistedetcd.server.leader_change.survey import VoterSurvey
+from twistedetcd.server.leader_change.tick_advance import ElectionTickAdvancer
+from twistedetcd.server.leader_change.transfer import LeadershipTransfer
 from twistedetcd.server.messaging.peer_rpcs import PROPOSAL_REJECTED_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.rpc import RPCDispatcher
 from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
-from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.server.reconfiguration.local_role import LocalRole
+from twistedetcd.server.reconfiguration.membership import Membership
+from twistedetcd.server.reconfiguration.publishing import AttributePublisher
+from twistedetcd.server.requests.refusals import OverloadRejections
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.startup.host import HostEnvironment

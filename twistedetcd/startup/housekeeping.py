@@ -10,16 +10,16 @@ from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.member_data.disk import MemberDisk
-from twistedetcd.server.alarms import AlarmController, NoSpaceConditions
+from twistedetcd.server.integrity.alarms import AlarmController, NoSpaceConditions
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
-from twistedetcd.server.revision_times import RevisionSampler
+from twistedetcd.server.revisions.autocompaction import AutoCompaction, CompactionRetention
+from twistedetcd.server.revisions.revision_ages import RevisionAges, SavedAges
+from twistedetcd.server.revisions.revision_times import RevisionSampler
 from twistedetcd.server.space.autodefrag import AutoDefragmentation, DefragmentationContext
 from twistedetcd.server.space.space_manager import SpaceManager, SpaceTools
 from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.space.usage import UsageEstimator
-from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
-from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.work import run_to_completion

@@ -20,10 +20,10 @@ from twistedetcd.files.history import (
 from twistedetcd.files.identity import bind_identity, write_identity
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.directories import PeerDirectories
-from twistedetcd.server.coordination.notes import NoteKeeper
-from twistedetcd.server.coordination.origins import PeerOrigins
-from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.server.identity.directories import PeerDirectories
+from twistedetcd.server.identity.notes import NoteKeeper
+from twistedetcd.server.identity.origins import PeerOrigins
+from twistedetcd.server.identity.records import PeerRecords
 from twistedetcd.startup.host import HostEnvironment
 
 _RecordT = TypeVar("_RecordT")

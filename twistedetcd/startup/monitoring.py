@@ -6,17 +6,18 @@ from functools import partial
 
 from twistedetcd.config import Config
 from twistedetcd.member_data.disk import MemberDisk
-from twistedetcd.server.coordination.clocks import ClockDriftMonitor
-from twistedetcd.server.damage import DamageContext, DamageHandler
 from twistedetcd.server.failure_signal import FailureSignal
+from twistedetcd.server.integrity.damage import DamageContext, DamageHandler
+from twistedetcd.server.integrity.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
+from twistedetcd.server.leader_change.stalls import StallMonitor
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
-from twistedetcd.server.stalls import StallMonitor
+from twistedetcd.server.space.quota_warning import quota_warnings
 from twistedetcd.server.storage.long_reads import LongReadMonitor, MonitoredStore
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
-from twistedetcd.server.storage.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
+from twistedetcd.server.warning_list import WarningList
 from twistedetcd.server.warnings import conditions
+from twistedetcd.server.warnings.clocks import ClockDriftMonitor
 from twistedetcd.server.warnings.quorum import FaultToleranceCheck
-from twistedetcd.server.warnings.quota import quota_warnings
 from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.server.warnings.space import (
     BACKEND_DISK,
@@ -25,7 +26,6 @@ from twistedetcd.server.warnings.space import (
     measure_free_space,
     wal_disk_warnings,
 )
-from twistedetcd.server.warnings.warning_list import WarningList
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping
 

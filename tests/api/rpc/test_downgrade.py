@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.api.calls import APICase
 from twistedetcd.errors import Code, NoLeaderError
 from twistedetcd.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse, StatusRequest, StatusResponse
-from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
+from twistedetcd.server.compatibility.versions import VERSION_POLL_SECONDS
 
 DOWNGRADE = "/etcdserverpb.Maintenance/Downgrade"
 STATUS = "/etcdserverpb.Maintenance/Status"

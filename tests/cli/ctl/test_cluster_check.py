@@ -16,7 +16,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsResponse
 from twistedetcd.pb.rpc_pb2 import Member, MemberListResponse, StatusResponse
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 DISK = {"kind": "disk", "message": "It is full."}
 

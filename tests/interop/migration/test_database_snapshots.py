@@ -32,7 +32,7 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeRequest,
 )
 from twistedetcd.raft.types import ConfState
-from twistedetcd.server.bootstrap import ConsistentIndex
+from twistedetcd.server.start.bootstrap import ConsistentIndex
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.install import install

@@ -115,7 +115,7 @@ class EtcdImportTests(SynchronousTestCase):
         self.etcd.stop(signal.SIGKILL)
         ours = our_server(self.mktemp())
         self.addCleanup(ours.clean_up)
-        ours.constants = {"twistedetcd.server.coordination.versions.VERSION_POLL_SECONDS": 0.2}
+        ours.constants = {"twistedetcd.server.compatibility.versions.VERSION_POLL_SECONDS": 0.2}
         ours.start(f"--data-dir={self.etcd.data}")
         self.assertEqual(expected, content(ours))
         wait_until(lambda: has_version(ours, version), f"storage version {version}")

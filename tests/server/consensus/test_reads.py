@@ -11,7 +11,7 @@ from twistedetcd.errors import Code, EtcdError, TimeoutError
 from twistedetcd.raft.types import HardState, ReadState
 from twistedetcd.server.consensus.deadline import BatchDeadline
 from twistedetcd.server.consensus.readindex import READ_INDEX_RETRY_SECONDS, Read, ReadIndex, ReadKind
-from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.requests.request_latency import SlowRequestLog
 
 TIMED_OUT = (Code.UNAVAILABLE, "etcdserver: request timed out")
 

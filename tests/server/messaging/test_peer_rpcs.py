@@ -5,7 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.scenario import ClusterScenario
 from twistedetcd import errors
 from twistedetcd.peers.rafthttp.rpc import ETCD_RPC_FUNCTIONS_BY_KIND
-from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
+from twistedetcd.server.integrity.corruption import ETCD_HASH_KV_RPC
 from twistedetcd.server.messaging import peer_rpcs
 from twistedetcd.server.messaging.peer_rpcs import HASHING, ROUND_TRIP, PeerRPCKind, Repeat
 

@@ -44,10 +44,10 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.server.consensus.log_holds import LogHolds
-from twistedetcd.server.coordination.directories import PeerDirectories
-from twistedetcd.server.coordination.notes import NoteKeeper
-from twistedetcd.server.coordination.origins import PeerOrigins
-from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.server.identity.directories import PeerDirectories
+from twistedetcd.server.identity.notes import NoteKeeper
+from twistedetcd.server.identity.origins import PeerOrigins
+from twistedetcd.server.identity.records import PeerRecords
 from twistedetcd.server.messaging import rpc, snapshot_sender
 from twistedetcd.server.messaging.peer_rpcs import (
     PROMOTE_RPC,
@@ -62,7 +62,7 @@ from twistedetcd.server.messaging.snapshot_sender import (
     SNAPSHOT_BACKOFF_SECONDS_MAX,
     SnapshotSender,
 )
-from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.server.requests.refusals import OverloadRejections
 
 SELF, ONE, TWO = 1, 2, 3
 CLUSTER = 0xC1

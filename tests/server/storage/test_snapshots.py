@@ -13,7 +13,7 @@ from tests.server.harness import HeldWAL, MemberHarness, RecordingBackend
 from tests.server.test_restart import CHANGES_NOTHING
 from twistedetcd.raft.types import ConfState
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, META
-from twistedetcd.server.bootstrap import ConsistentIndex
+from twistedetcd.server.start.bootstrap import ConsistentIndex
 from twistedetcd.server.storage.snapshots import PURGE_INTERVAL_SECONDS, WAL_BYTES_PER_SNAPSHOT
 
 SNAPSHOT_COUNT = 5

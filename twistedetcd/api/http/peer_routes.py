@@ -20,7 +20,7 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseTimeToLiveResponse,
 )
-from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
+from twistedetcd.server.integrity.corruption import ETCD_HASH_KV_RPC
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.messaging.peer_rpcs import PROMOTE_RPC, RENEW_RPC, TIME_TO_LIVE_RPC
 

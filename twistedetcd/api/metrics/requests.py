@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import histograms
-from twistedetcd.server.request_durations import RequestDurations
+from twistedetcd.server.requests.request_durations import RequestDurations
 
 
 def collect(durations: RequestDurations) -> Iterator[Metric]:

@@ -14,9 +14,9 @@ from twistedetcd.apply.request import AUTH_CHANGE_KINDS
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.interfaces import ILeaseObservatory
+from twistedetcd.server.leader_change.stalls import BACKEND_STALL, WAL_STALL
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.stalls import BACKEND_STALL, WAL_STALL
-from twistedetcd.server.warnings.warning_list import WarningKind
+from twistedetcd.server.warning_list import WarningKind
 
 _OP_LABEL_BY_REQUEST_KIND = {
     kinds.PUT: "Put",

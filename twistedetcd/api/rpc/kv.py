@@ -38,7 +38,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, ServerCall
 from twistedetcd.server.consensus.readindex import ReadKind
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.request_durations import RANGE, READ_ONLY_TXN, ReadOutcome
+from twistedetcd.server.requests.request_durations import RANGE, READ_ONLY_TXN, ReadOutcome
 from twistedetcd.server.wait import CallbackWaiter
 from twistedetcd.util.work import SliceBudget
 

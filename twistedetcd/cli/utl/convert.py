@@ -36,7 +36,7 @@ from twistedetcd.member_data.store.replacement import ReplacementStore, defragme
 from twistedetcd.member_data.store.selection import find_active_store, open_backend
 from twistedetcd.member_data.wal_selection import DEFAULT_WAL
 from twistedetcd.schema import META, STORAGE_VERSION
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.util.fsync import sync_file

@@ -21,7 +21,7 @@ from twistedetcd.member_data.wal_reading import read_from_index
 from twistedetcd.member_data.wal_selection import require_wal
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.wire import decode_metadata
 
 

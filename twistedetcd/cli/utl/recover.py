@@ -22,7 +22,7 @@ from twistedetcd.files.history import read_history, read_membership_notes, write
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.server.auto.recognition import have_common_url
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.wire import decode_metadata
 
 

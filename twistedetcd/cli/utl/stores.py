@@ -27,7 +27,7 @@ from twistedetcd.member_data.wal_reading import read_snapshots
 from twistedetcd.member_data.wal_selection import find_wal
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import SNAPSHOT_BUCKETS
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.images import DBSnapshotFiles

@@ -56,7 +56,7 @@ from twistedetcd.schema import (
     RECORD_CHECKSUM,
     STORAGE_VERSION,
 )
-from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.start.bootstrap import consistent_index_records
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.builder import StoreBuilder

@@ -26,7 +26,7 @@ from twistedetcd.member_data.store.detection import (
 from twistedetcd.member_data.store.presence import check_database_header, is_absent
 from twistedetcd.member_data.store.reading import open_backend_for_reading
 from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
 

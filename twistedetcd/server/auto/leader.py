@@ -15,9 +15,9 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.clustering import Clustering
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.server.identity.records import PeerRecords
 from twistedetcd.util.logger import Logger
 
 WAIT_SHOWN_SECONDS = 15.0

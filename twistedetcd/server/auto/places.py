@@ -11,7 +11,7 @@ from __future__ import annotations
 from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.messages import ChangeResponse, Outcome, PlaceRequest
 from twistedetcd.server.auto.recognition import member_at
-from twistedetcd.server.coordination.directories import IDENTITY_PATTERN
+from twistedetcd.server.identity.directories import IDENTITY_PATTERN
 
 
 async def reserve_place(request: PlaceRequest, context: LeaderContext) -> ChangeResponse:

@@ -25,10 +25,10 @@ from twisted.internet.defer import Deferred, fail
 
 from twistedetcd.errors import Code, EtcdError, MemberError, NotSupportedForLearnerError, TimeoutError
 from twistedetcd.raft.types import ReadState
-from twistedetcd.server import request_durations
 from twistedetcd.server.consensus.deadline import BatchDeadline
-from twistedetcd.server.request_durations import ReadOutcome
-from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.requests import request_durations
+from twistedetcd.server.requests.request_durations import ReadOutcome
+from twistedetcd.server.requests.request_latency import SlowRequestLog
 from twistedetcd.server.wait import DeferredWaiter, Rejectable
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import memory_latency_histogram

@@ -86,7 +86,7 @@ from twistedetcd.server.consensus.credentials import renew_credentials
 from twistedetcd.server.consensus.deadline import BatchDeadline
 from twistedetcd.server.consensus.space_gate import SpaceGate
 from twistedetcd.server.consensus.window import SHRINK_FACTOR, WindowLane, WriteWindow
-from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.requests.request_latency import SlowRequestLog
 from twistedetcd.server.wait import ClientWaiter, Waiter, cancellation_error
 from twistedetcd.util.varint import varint
 

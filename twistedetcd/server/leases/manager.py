@@ -40,9 +40,9 @@ from twistedetcd.pb.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, Leas
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.clustering import Clustering
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
-from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.forwarding import (
     RENEW_INDIVIDUALLY_TTL,

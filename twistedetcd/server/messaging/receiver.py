@@ -33,7 +33,7 @@ from twistedetcd.raft.types import (
     MessageType,
 )
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.server.identity.records import PeerRecords
 from twistedetcd.server.messaging.peer_rpcs import SHUTDOWN_NOTICE_RPC, SNAPSHOT_FORMATS_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.snapshot_formats import RECORD_STREAM_FORMAT, decode_record_stream_notice

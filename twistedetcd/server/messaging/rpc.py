@@ -25,7 +25,7 @@ from twistedetcd.raft.types import (
     NO_MEMBER,
 )
 from twistedetcd.server.messaging.peer_rpcs import PeerRPCKind
-from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.server.requests.refusals import OverloadRejections
 from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS
 from twistedetcd.util.tracebacks import drop_traceback
 

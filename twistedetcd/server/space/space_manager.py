@@ -20,8 +20,8 @@ from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.raft.types import NO_MEMBER
-from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.integrity.alarms import AlarmController
 from twistedetcd.server.member import ConsensusComponents, MemberState, StorageComponents
 from twistedetcd.server.space.autodefrag import AutoDefragmentation
 from twistedetcd.server.space.space_policy import Demand, Remedies, SpaceState, decide

@@ -1,1 +1,1 @@
-"""Maintenance of the backend: commits, snapshots, quota, compaction and defragmentation."""
+"""Maintenance of the backend: commits, snapshots, quota and defragmentation."""

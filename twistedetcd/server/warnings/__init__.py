@@ -1,1 +1,1 @@
-"""The conditions that will cause an outage unless an operator acts, and the one list that reports them."""
+"""The sources of ``warning_list`` that belong to no other component."""

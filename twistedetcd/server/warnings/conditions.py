@@ -9,8 +9,8 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.pb.rpc_pb2 import NOSPACE
 from twistedetcd.raft.node import RawNode
 from twistedetcd.server.automation import AutomaticActions
-from twistedetcd.server.stalls import StallMonitor
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.leader_change.stalls import StallMonitor
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 LEADERLESS_SECONDS_MIN = 30.0
 PENDING_SECONDS_MIN = 30.0

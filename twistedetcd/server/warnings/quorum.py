@@ -8,7 +8,7 @@ from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.raft.node import RawNode
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 ABSENCE_SECONDS_MIN = 45.0
 """Longer than a restart or a promotion takes, and short enough for a warning within a minute."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from twistedetcd.interfaces import IBackend, IFiles
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshots import WAL_FREE_BYTES_MIN
-from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 
 BACKEND_DISK, WAL_DISK = "backend", "wal"
 

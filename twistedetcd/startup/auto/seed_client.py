@@ -28,7 +28,7 @@ from twistedetcd.server.auto.recognition import (
     member_at,
 )
 from twistedetcd.server.auto.seeds import Seeds
-from twistedetcd.server.readiness import NOT_READY_WARNING_DELAY_SECONDS
+from twistedetcd.server.start.readiness import NOT_READY_WARNING_DELAY_SECONDS
 from twistedetcd.startup.waiting import AutoEnvironment, WaitingResponder, WaitLog
 
 

@@ -1,1 +1,0 @@
-"""Coordination between members: membership, leadership, versions and capabilities."""

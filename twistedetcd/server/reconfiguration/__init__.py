@@ -1,0 +1,1 @@
+"""Changes of the membership, and this member's own part in it: its role, its name and its client URLs."""

@@ -1,0 +1,1 @@
+"""When each revision was written, and the automatic compaction of old revisions."""
