@@ -284,12 +284,12 @@ class SnapshotInstallTests(SnapshotScenario):
         snapshot_transfer = self.assembly(leader).member.snapshot_transfer
         member = self.assembly(leader).member
         found: list[Any] = []
-        run = self.assembly(leader).member.committer._run_in_backend_writer
+        run = self.assembly(leader).member.committer._run_in_writer
 
         def slowly(work: Any) -> Deferred[Any]:
             return run(work).addCallback(lambda _: self.caller.pause(0.2))
 
-        self.patch(self.assembly(leader).member.committer, "_run_in_backend_writer", slowly)
+        self.patch(self.assembly(leader).member.committer, "_run_in_writer", slowly)
         for number in range(5):
             self.request_and_wait(PutRequest(key=b"k"), leader)
             snapshot_transfer.create_db_snapshot().addCallback(found.append)
@@ -346,8 +346,8 @@ class SnapshotInstallTests(SnapshotScenario):
         snapshots = self.assembly(away).member.snapshots
         assert snapshots is not None
         before = snapshots.snapshot_index
-        run, held = snapshots._run_in_worker_thread, Deferred[None]()
-        self.patch(snapshots, "_run_in_worker_thread", lambda work: held.addCallback(lambda _: run(work)))
+        run, held = snapshots._run_in_worker, Deferred[None]()
+        self.patch(snapshots, "_run_in_worker", lambda work: held.addCallback(lambda _: run(work)))
         self.write_keys(25)
         self.wait_until(lambda: self.caught_up(away))
         self.isolate(away)

@@ -78,7 +78,7 @@ class Clustering:
         self._clock = clock
         self._local_id = node.raft.id
         self._cluster = cluster
-        self._raft_node = node
+        self._node = node
         self._request_timeout_seconds, self._election_timeout_seconds = timeouts
         self._leader_known_since = -2 * timeouts.election_seconds
         """When this member last learned of a new leader."""
@@ -112,7 +112,7 @@ class Clustering:
 
     def transfer_before_stop(self) -> Deferred[None]:
         """Transfer leadership before shutdown; fires on success or within two election timeouts."""
-        return self._leadership_transfer.transfer_before_stop(self._raft_node, self._election_timeout_seconds)
+        return self._leadership_transfer.transfer_before_stop(self._node, self._election_timeout_seconds)
 
     def cancel_pending_operations(self) -> None:
         """Cancel the timers and fail pending transfers and membership changes, for shutdown."""
@@ -143,7 +143,7 @@ class Clustering:
 
     def move_leader(self, to: int) -> Deferred[None]:
         """Transfer leadership to a member; `LeadershipTransfer.move_leader` lists the errors."""
-        return self._leadership_transfer.move_leader(self._raft_node, to, self._request_timeout_seconds)
+        return self._leadership_transfer.move_leader(self._node, to, self._request_timeout_seconds)
 
     def _on_leader_change(self, lead: int) -> None:
         if lead != NO_MEMBER:
@@ -156,7 +156,7 @@ class Clustering:
 
     def error_for_missed_deadline(self, deadline: float) -> EtcdError:
         """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""
-        began, lead = deadline - self._request_timeout_seconds, self._raft_node.raft.lead
+        began, lead = deadline - self._request_timeout_seconds, self._node.raft.lead
         if self._leader_known_since - 2 * self._election_timeout_seconds < began < self._leader_known_since:
             return LeaderFailedError()
         if lead == NO_MEMBER and self._leaderless_since <= began:
@@ -182,8 +182,8 @@ class Clustering:
         """Return why the cluster state prevents serving clients, or an empty string."""
         if not self._attribute_publisher.is_caught_up:
             return (
-                f"it is catching up with leader {self._raft_node.raft.lead:x}: it has applied entry "
-                f"{self._raft_node.applied_index}, and not yet the entry that it proposed after starting"
+                f"it is catching up with leader {self._node.raft.lead:x}: it has applied entry "
+                f"{self._node.applied_index}, and not yet the entry that it proposed after starting"
             )
         if not self._attribute_publisher.is_published:
             return "its name and client URLs have not been published to the cluster yet"

@@ -56,12 +56,15 @@ class _TaskQueue:
     """
     Running and waiting tasks by connection.  The order of each dictionary is the order of service.
 
-    ``running_max`` does not delay a task that cannot be restarted, because waiting would not free its memory.
+    ``running_tasks_max`` does not delay a task that cannot be restarted, because waiting would not free its
+    memory.
     """
 
-    def __init__(self, running_max: int, per_connection_max: int, is_inspection: bool = False) -> None:
-        self._running_tasks_max = running_max
-        self._tasks_per_connection_max = per_connection_max
+    def __init__(
+        self, running_tasks_max: int, tasks_per_connection_max: int, is_inspection: bool = False
+    ) -> None:
+        self._running_tasks_max = running_tasks_max
+        self._tasks_per_connection_max = tasks_per_connection_max
         self.is_inspection = is_inspection
         self.running_by_connection: dict[Hashable, deque[_ScheduledTask]] = {}
         self._waiting_tasks_by_connection: dict[Hashable, dict[_ScheduledTask, None]] = {}
@@ -301,8 +304,8 @@ def _start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
 class StoreHasher:
     """Computes store hashes, and records their duration in ``duration_histogram``."""
 
-    def __init__(self, slices: Scheduler, store: IKV, now: Callable[[], float]) -> None:
-        self._scheduler = slices
+    def __init__(self, scheduler: Scheduler, store: IKV, now: Callable[[], float]) -> None:
+        self._scheduler = scheduler
         self._store = store
         self._now = now
         self.duration_histogram = Histogram(0.01, 2, 15)
@@ -345,7 +348,7 @@ class StoreHasher:
 
 class CompactionQueue:
     """
-    Runs compactions sequentially. An error is passed to ``failed``, which must stop the member.
+    Runs compactions sequentially. An error is passed to ``on_fatal_error``, which must stop the member.
 
     Attributes:
         slice_ms_histogram: Duration of each slice.
@@ -356,10 +359,10 @@ class CompactionQueue:
     _log = Logger()
 
     def __init__(
-        self, slices: Scheduler, failed: Callable[[Failure], None], now: Callable[[], float]
+        self, scheduler: Scheduler, on_fatal_error: Callable[[Failure], None], now: Callable[[], float]
     ) -> None:
-        self._scheduler, self._usual_pause_seconds = slices, slices.pause_seconds
-        self._on_fatal_error = failed
+        self._scheduler, self._usual_pause_seconds = scheduler, scheduler.pause_seconds
+        self._on_fatal_error = on_fatal_error
         self._now = now
         self.slice_ms_histogram = Histogram(1, 2, 13)
         self.duration_ms_histogram = Histogram(100, 2, 14)

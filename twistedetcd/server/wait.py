@@ -70,11 +70,11 @@ class DeferredWaiter:
 
 
 class CallbackWaiter:
-    """A `ClientWaiter` that passes a response to ``on_reply`` and a failure to another waiter."""
+    """A `ClientWaiter` that passes a response to ``reply`` and a failure to another waiter."""
 
     done = False
 
-    def __init__(self, waiter: ClientWaiter, on_reply: Callable[[bytes], None]) -> None:
-        self.reply = on_reply
+    def __init__(self, waiter: ClientWaiter, reply: Callable[[bytes], None]) -> None:
+        self.reply = reply
         self.fail = waiter.fail
         self.connection = waiter.connection

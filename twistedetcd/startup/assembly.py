@@ -332,11 +332,13 @@ class MemberAssembly:
         has_default_interval = "backend-batch-interval" not in config.explicit_flags
         return Committer(
             clock=self._host.clock,
-            pending=disk.pending,
+            write_buffer=disk.pending,
             backend=disk.backend,
             run_in_writer=self._host.run_in_backend_writer,
-            stamp=lambda: disk.consistent_index.write(apply_loop.index, apply_loop.term, role.configuration),
-            failed=self._failure_signal,
+            write_consistent_index=lambda: disk.consistent_index.write(
+                apply_loop.index, apply_loop.term, role.configuration
+            ),
+            on_fatal_error=self._failure_signal,
             limits=BatchLimits(
                 config.backend_batch_interval_seconds,
                 self._backend_batch_limit(),
@@ -370,15 +372,15 @@ class MemberAssembly:
             clock=host.clock,
             backend=disk.backend,
             writers=writers,
-            images=disk.db_snapshots,
+            db_snapshot_store=disk.db_snapshots,
             snapshotter=disk.snapshots,
-            replica=ReplicatedStateHooks(
+            replicated_state_hooks=ReplicatedStateHooks(
                 build_raft_snapshot=_raft_snapshot_of_transaction,
                 reload=disk.reload,
                 get_applied_index=lambda: apply_loop.index,
             ),
             create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),
-            require_space=disk.require_snapshot_space,
+            require_disk_space=disk.require_snapshot_space,
         )
 
     def _build_raft_node(
@@ -484,10 +486,10 @@ class MemberAssembly:
             snapshotter=disk.snapshots,
             wal=disk.wal,
             run_in_worker=self._host.run_in_worker,
-            source=source,
-            failed=self._failure_signal,
+            snapshot_source=source,
+            on_fatal_error=self._failure_signal,
             policy=SnapshotPolicy(snapshot_interval, config.max_wals, config.max_snapshots),
-            recorded=disk.snapshot.index,
+            snapshot_index=disk.snapshot.index,
         )
 
     def _build_background_controllers(
@@ -670,13 +672,13 @@ class MemberAssembly:
         host, disk = self._host, self.disk
         return Defragmentation(
             backend=disk.backend,
-            pending=disk.pending,
+            write_buffer=disk.pending,
             writers=writers,
-            compacted=compactions.when_idle,
-            replacement=lambda: host.create_replacement_store(disk.backend_directory),
-            exclusive=snapshot_transfer.run_under_snapshot_lock,
+            wait_for_compactions=compactions.when_idle,
+            create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),
+            run_under_snapshot_lock=snapshot_transfer.run_under_snapshot_lock,
             now=host.clock.seconds,
-            failed=self._failure_signal,
+            on_fatal_error=self._failure_signal,
         )
 
     def _backend_batch_limit(self) -> int:

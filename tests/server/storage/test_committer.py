@@ -29,11 +29,11 @@ class CommitterTests(SynchronousTestCase):
         self.activity = BackendActivity()
         self.committer = Committer(
             clock=self.clock,
-            pending=self.pending,
+            write_buffer=self.pending,
             backend=self.backend,
             run_in_writer=self.writer,
-            stamp=self._stamp,
-            failed=self.failures.append,
+            write_consistent_index=self._stamp,
+            on_fatal_error=self.failures.append,
             limits=BatchLimits(interval_seconds=0.1, operations_max=3),
             activity=self.activity,
         )

@@ -91,11 +91,11 @@ class SnapshotCreationTests(SynchronousTestCase):
             clock=self.clock,
             backend=self.active,
             create_replacement_store=lambda: JournalReplacementStore(None, "", is_volatile=True),
-            require_space=self.fail,
+            require_disk_space=self.fail,
             writers=BackendWriters(cast(Any, FakeCommitter()), self.writer, self.writer),
-            images=cast(Any, FakeImages()),
+            db_snapshot_store=cast(Any, FakeImages()),
             snapshotter=MemorySnapshotter(),
-            replica=ReplicatedStateHooks(
+            replicated_state_hooks=ReplicatedStateHooks(
                 lambda view: Snapshot(5, 1, ConfState((1,))), FakeReplica().reload, lambda: 5
             ),
         )
@@ -178,11 +178,11 @@ class FreeSpaceTests(SynchronousTestCase):
             backend=self.backend,
             clock=clock,
             writers=BackendWriters(unused, unused, unused),
-            images=DBSnapshotStore(self.files, "/snap", True, lambda image, snapshot: {}),
+            db_snapshot_store=DBSnapshotStore(self.files, "/snap", True, lambda image, snapshot: {}),
             snapshotter=MemorySnapshotter(),
-            replica=unused,
+            replicated_state_hooks=unused,
             create_replacement_store=self.fail,
-            require_space=lambda size, total: require_free_space(
+            require_disk_space=lambda size, total: require_free_space(
                 self.files, "/snap", size, "receive", free_space_reserve_bytes(total)
             ),
         )

@@ -22,10 +22,10 @@ class PluginApplier:
 
     _log = Logger()
 
-    def __init__(self, name: str, applier: IApplier, rewrites_txn_puts: bool) -> None:
+    def __init__(self, name: str, plugin: IApplier, rewrites_txn_puts: bool) -> None:
         self._copies_plain_puts = not rewrites_txn_puts
         self._name = name
-        self._plugin = applier
+        self._plugin = plugin
 
     def apply(self, request: Request, context: Entry) -> Any:
         message = request.message

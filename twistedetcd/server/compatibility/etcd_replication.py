@@ -16,12 +16,12 @@ class GoEtcdReplicationGuard:
     """Decides which raft messages may be sent, and drops the entries that etcd must get in a snapshot."""
 
     def __init__(
-        self, members: GoEtcdGuard, capabilities: Capabilities, apply_loop: ApplyLoop, trimmer: LogTrimmer
+        self, members: GoEtcdGuard, capabilities: Capabilities, apply_loop: ApplyLoop, log_trimmer: LogTrimmer
     ) -> None:
         self._members = members
         self._capabilities = capabilities
         self._apply_loop = apply_loop
-        self._log_trimmer = trimmer
+        self._log_trimmer = log_trimmer
         self._last_withheld_index_by_member: dict[int, int] = {}
         """For each member found to be etcd since this start: the last entry that it must not be sent."""
         capabilities.on_capabilities_received.append(self._on_capabilities_reply)

@@ -41,9 +41,9 @@ class LogTrimmer:
 
     _log = Logger()
 
-    def __init__(self, raft: RawNode, log: CatchUpLog, holds: LogHolds, tail: LogTail) -> None:
+    def __init__(self, raft: RawNode, catch_up_log: CatchUpLog, holds: LogHolds, tail: LogTail) -> None:
         self._raft = raft
-        self._catch_up_log = log
+        self._catch_up_log = catch_up_log
         self._holds = holds
         self._tail = tail
         self.interval_entries = min(TRIM_INTERVAL_ENTRIES, max(1, tail.entries_max))

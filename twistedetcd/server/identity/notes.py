@@ -38,7 +38,7 @@ class NoteKeeper:
     Args:
         notes: What was saved before.
         save: Replaces the saved notes.  Successive saves complete in order.
-        last_index: The end of the log when the member started.
+        last_index_at_start: The end of the log when the member started.
 
     Attributes:
         notes: The current notes.
@@ -54,13 +54,13 @@ class NoteKeeper:
         save: Callable[[MembershipNotes], Deferred[None]],
         cluster: Cluster,
         node: RaftNode,
-        last_index: int,
+        last_index_at_start: int,
     ) -> None:
         self.notes = notes
         self._save = save
         self._cluster = cluster
         self._node = node
-        self._last_index_at_start = last_index
+        self._last_index_at_start = last_index_at_start
         self.held_peer_ids = set(notes.unused_ids)
         self._is_unsaved = False
         self._is_saving_failing = False

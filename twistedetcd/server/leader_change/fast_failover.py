@@ -24,11 +24,14 @@ class LeaderConnection:
     """Knows whether this follower's leader has disconnected."""
 
     def __init__(
-        self, raft: RawNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
+        self,
+        raft: RawNode,
+        is_peer_connected: Callable[[int], bool],
+        get_voter_ids: Callable[[], Sequence[int]],
     ) -> None:
         self._raft = raft
-        self._is_peer_connected = connected
-        self.get_voter_ids = voters
+        self._is_peer_connected = is_peer_connected
+        self.get_voter_ids = get_voter_ids
         self._ever_connected_peer_ids: set[int] = set()
         """Members seen connected at least once; the transport may not track the others."""
 
@@ -56,14 +59,14 @@ class FastFailover:
 
     def __init__(self, node: RaftNode, leader: LeaderConnection, delay_ticks: int = 0) -> None:
         self._delay_ticks = delay_ticks
-        self._raft_node = node
+        self._node = node
         self._leader = leader
         self._ticks_until_campaign = 0
         """Ticks until this member campaigns; 0 if no campaign is scheduled."""
 
     def tick(self) -> None:
         """Check the connection to the leader and campaign if due; called after each raft tick."""
-        raft = self._raft_node.raft
+        raft = self._node.raft
         self._leader.observe()
         if raft.role is Role.FOLLOWER and raft.lead == NO_MEMBER:
             self._count_down_to_campaign()
@@ -74,10 +77,10 @@ class FastFailover:
             if raft.id in candidates:
                 turn_ticks = CAMPAIGN_STAGGER_TICKS * candidates.index(raft.id)
                 self._ticks_until_campaign = 1 + turn_ticks + self._delay_ticks
-            self._raft_node.forget_leader()
+            self._node.forget_leader()
 
     def _count_down_to_campaign(self) -> None:
         if self._ticks_until_campaign:
             self._ticks_until_campaign -= 1
             if not self._ticks_until_campaign:
-                self._raft_node.campaign()
+                self._node.campaign()

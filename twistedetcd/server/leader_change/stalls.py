@@ -74,7 +74,7 @@ class StallMonitor:
     _log = Logger()
 
     def __init__(self, member: MonitoredComponents, tick_seconds: float) -> None:
-        self._raft_node, self._apply_loop, self._committer = member.node, member.apply_loop, member.committer
+        self._node, self._apply_loop, self._committer = member.node, member.apply_loop, member.committer
         self._write_buffer, self._clustering = member.pending, member.clustering
         self._defragmentation = member.defragmentation
         self._raft = member.node.raft
@@ -97,7 +97,7 @@ class StallMonitor:
     @property
     def wal_delay_seconds(self) -> float:
         """The least time that the WAL write in progress has taken so far; 0 if there is none."""
-        return max(0, self._raft_node.wal_save_elapsed_ticks - 1) * self._tick_seconds
+        return max(0, self._node.wal_save_elapsed_ticks - 1) * self._tick_seconds
 
     def reason(self) -> str:
         """Return why the member's storage is unhealthy, or an empty string."""
@@ -115,7 +115,7 @@ class StallMonitor:
         )
 
     def _check_for_stalls(self) -> None:
-        node, raft = self._raft_node, self._raft
+        node, raft = self._node, self._raft
         self._backend_stall_counter.observe(self._committer.commit_pending_since)
         self._commit_stall_counter.observe(raft.committed if node.is_leader else None)
         delays = {
@@ -164,7 +164,7 @@ class StallMonitor:
         return sum(len(entry.data) for entry in uncommitted) >= UNCOMMITTED_BYTES_MAX
 
     def _handle_storage_delay_rpc(self, body: bytes) -> Deferred[bytes]:
-        ticks = max(self._raft_node.wal_save_elapsed_ticks, self._backend_stall_counter.unchanged_tick_count)
+        ticks = max(self._node.wal_save_elapsed_ticks, self._backend_stall_counter.unchanged_tick_count)
         seconds = max(ticks * self._tick_seconds, self._committer.last_commit_duration_seconds)
         return succeed(round(seconds * 1000).to_bytes(8))
 
@@ -184,11 +184,7 @@ class StallMonitor:
         while True:
             voters = [one for one in await self._clustering.survey.ask_voters() if one.id not in failed_ids]
             successor = choose_successor(Departure(Reason.STALL), voters)
-            if (
-                successor is None
-                or BACKEND_STALL not in self.stalled_resources
-                or not self._raft_node.is_leader
-            ):
+            if successor is None or BACKEND_STALL not in self.stalled_resources or not self._node.is_leader:
                 return
             to = successor.id
             self._log.warn("transferring leadership to member {to}: the backend is stalled", to=f"{to:x}")

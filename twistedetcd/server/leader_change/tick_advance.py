@@ -25,14 +25,14 @@ class ElectionTickAdvancer:
     def __init__(
         self,
         clock: IReactorTime,
-        connected_peers: Callable[[], int],
+        count_connected_peers: Callable[[], int],
         has_leader: Callable[[], bool],
-        advance_ticks: Callable[[], None],
+        advance_election_ticks: Callable[[], None],
     ) -> None:
         self._clock = clock
-        self._count_connected_peers = connected_peers
+        self._count_connected_peers = count_connected_peers
         self._has_leader = has_leader
-        self._advance_election_ticks = advance_ticks
+        self._advance_election_ticks = advance_election_ticks
         self._peer_wait_deadline = 0.0
         self._peer_poll_timer = Timer(clock)
 

@@ -171,7 +171,7 @@ class PeerReceiver:
             self._log.warn("dropped an invalid {kind} message from a peer", kind=message.type.name)
             return
         if message.type is not MessageType.PROP:
-            self._step_raft_node(message)
+            self._step_node(message)
             return
         entries = tuple(filter(None, map(self._hooks.validate_proposal, message.entries)))
         message = message._replace(entries=entries)
@@ -199,7 +199,7 @@ class PeerReceiver:
             )
             message = message._replace(entries=entries)
         if message.entries:
-            self._step_raft_node(message)
+            self._step_node(message)
 
     def received(self) -> None:
         """Process the Raft work that results from a batch of received messages."""
@@ -207,7 +207,7 @@ class PeerReceiver:
             self._has_unflushed_raft_messages = False
             self._hooks.flush_now()
 
-    def _step_raft_node(self, message: Message) -> None:
+    def _step_node(self, message: Message) -> None:
         sender = message.sender
         if self._peers.is_stopped or sender in self._origins.refused_peer_ids:
             return
@@ -218,7 +218,7 @@ class PeerReceiver:
             self._has_unflushed_raft_messages = True
 
     def _on_snapshot_received(self, message: Message) -> None:
-        self._step_raft_node(message)
+        self._step_node(message)
         self.received()
 
     def receive_snapshot(self, message: Message) -> IImageSink:

@@ -37,13 +37,13 @@ class AttributePublisher:
     def __init__(
         self,
         clock: IReactorTime,
-        identity: Member,
+        local_member: Member,
         cluster: Cluster,
         propose: Callable[[str, Any, Waiter | None], None],
     ) -> None:
-        self._local_member = identity
+        self._local_member = local_member
         self._cluster = cluster
-        self._propose_request = propose
+        self._propose = propose
         self._retry_timer = Timer(clock)
         self._log_limiter = LogLimiter(clock)
         self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
@@ -98,7 +98,7 @@ class AttributePublisher:
         attributes = ClusterMemberAttrSetRequest(member_ID=self._local_member.id)
         attributes.member_attributes.name = self._local_member.name
         attributes.member_attributes.client_urls.extend(self._local_member.client_urls)
-        self._propose_request(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
+        self._propose(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
 
     def stop(self) -> None:
         """Stop retrying the proposal that publishes the member's attributes."""

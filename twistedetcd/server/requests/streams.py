@@ -24,9 +24,11 @@ class _Stream(NamedTuple):
 class StreamRegistry:
     """Tracks open streams, and closes them at shutdown or when a required leader is missing."""
 
-    def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
+    def __init__(
+        self, clock: IReactorTime, has_leader: Callable[[], bool], leader_check_interval_seconds: float
+    ) -> None:
         self.has_leader = has_leader
-        self._leader_check_interval_seconds = check_seconds
+        self._leader_check_interval_seconds = leader_check_interval_seconds
         self._streams: dict[StreamCloser, _Stream] = {}
         self._streams_requiring_leader: dict[StreamCloser, None] = {}
         self._leaderless_check_count = 0

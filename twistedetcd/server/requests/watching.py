@@ -13,12 +13,14 @@ from twistedetcd.server.scheduler import Scheduler
 
 
 class WatchDriver:
-    """Delivers watch events, one slice per reactor turn; calls ``failed`` if reading the store fails."""
+    """Delivers watch events, one slice per reactor turn; calls ``on_fatal_error`` if a read fails."""
 
-    def __init__(self, clock: IReactorTime, watches: Watches, failed: Callable[[Failure], None]) -> None:
+    def __init__(
+        self, clock: IReactorTime, watches: Watches, on_fatal_error: Callable[[Failure], None]
+    ) -> None:
         self._scheduler = Scheduler(clock)
         self._watches = watches
-        self._on_fatal_error = failed
+        self._on_fatal_error = on_fatal_error
         self._is_delivering_events = False
         watches.wake = self.wake
 

@@ -44,7 +44,7 @@ class AutoCompaction:
     Periodically proposes a compaction of the revisions older than ``--auto-compaction-retention``.
 
     Args:
-        revision_of_age: Returns the newest revision that is at least so many seconds old, or 0.
+        get_revision_of_age: Returns the newest revision that is at least so many seconds old, or 0.
     """
 
     _log = Logger()
@@ -54,14 +54,14 @@ class AutoCompaction:
         clock: IReactorTime,
         retention: CompactionRetention,
         store: Store,
-        revision_of_age: Callable[[float], int],
+        get_revision_of_age: Callable[[float], int],
         propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
         self._clock = clock
         self._retention = retention
         self._store = store
-        self._get_revision_of_age = revision_of_age
-        self._propose_request = propose
+        self._get_revision_of_age = get_revision_of_age
+        self._propose = propose
         self._poll_timer = Timer(clock)
         self._compaction_interval_seconds = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
         self._poll_seconds = self._compaction_interval_seconds / POLLS_PER_INTERVAL or REVISION_POLL_SECONDS
@@ -93,7 +93,7 @@ class AutoCompaction:
     def _propose_compaction(self, revision: int) -> None:
         request = CompactionRequest(revision=revision)
         try:
-            self._propose_request(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
+            self._propose(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
         except EtcdError:
             return  # not the leader, or overloaded: retry at the next poll
         if self._log_limiter.should_log("compaction", "starting"):
@@ -114,8 +114,8 @@ class AutoCompaction:
 class _CompactionWaiter:
     """A `Waiter` that reports a compaction's outcome to `AutoCompaction`."""
 
-    def __init__(self, owner: AutoCompaction, revision: int) -> None:
-        self._auto_compaction = owner
+    def __init__(self, auto_compaction: AutoCompaction, revision: int) -> None:
+        self._auto_compaction = auto_compaction
         self._revision = revision
 
     def reply(self, message: bytes) -> None:

@@ -20,7 +20,7 @@ class Readiness:
     Waits until a starting member can serve clients.
 
     Args:
-        not_ready_reason: Returns why the member is not ready, or an empty string.
+        get_not_ready_reason: Returns why the member is not ready, or an empty string.
 
     Attributes:
         is_ready_or_failed: Whether startup has succeeded or failed.
@@ -29,8 +29,8 @@ class Readiness:
 
     _log = Logger()
 
-    def __init__(self, clock: IReactorTime, not_ready_reason: Callable[[], str]) -> None:
-        self._get_not_ready_reason = not_ready_reason
+    def __init__(self, clock: IReactorTime, get_not_ready_reason: Callable[[], str]) -> None:
+        self._get_not_ready_reason = get_not_ready_reason
         self._warning_delay_seconds = NOT_READY_WARNING_DELAY_SECONDS
         self._not_ready_warning_timer = Timer(clock)
         self._ready_deferred: Deferred[None] = Deferred()

@@ -74,7 +74,7 @@ class RootPasswordSetup:
         capabilities: Capabilities,
         hash_password: Callable[[], Deferred[bytes]] | None,
     ) -> None:
-        self._auth_store = auth
+        self._auth = auth
         self._intake = intake
         self._capabilities = capabilities
         self._hash_password = hash_password
@@ -94,7 +94,7 @@ class RootPasswordSetup:
 
     def advance(self) -> None:
         """End the delay, or begin the steps.  The member must have every entry from before its start."""
-        if self._is_pending and self._auth_store.enabled:
+        if self._is_pending and self._auth.enabled:
             self._is_pending = False
             self.stop()
             self._log.info("authentication is enabled")
@@ -107,7 +107,7 @@ class RootPasswordSetup:
 
     @property
     def _needs_step(self) -> bool:
-        return self._is_pending and not self._auth_store.enabled and self._intake.error_after_close is None
+        return self._is_pending and not self._auth.enabled and self._intake.error_after_close is None
 
     def _attempt(self) -> None:
         if self._needs_step and not self._is_attempt_in_flight:
@@ -124,7 +124,7 @@ class RootPasswordSetup:
                 await self._capabilities.check(kinds.AUTH_ENABLE)  # One release added all of these kinds.
             is_password_set = False
             while self._needs_step:
-                root = self._auth_store.user(ROOT) if ROOT in self._auth_store.users() else None
+                root = self._auth.user(ROOT) if ROOT in self._auth.users() else None
                 kind, request = next_step(root, self._password_hash, is_password_set)
                 waiter = DeferredWaiter()
                 # This names a user only if authentication is on, so nothing may be awaited since the check.

@@ -62,8 +62,8 @@ class Committer:
     Commits the open batch when it reaches one of its ``limits``.
 
     Args:
-        stamp: Writes the consistent index to the open batch; called only between entries.
-        failed: Called when a commit fails; the member must stop.
+        write_consistent_index: Writes the consistent index to the open batch; called only between entries.
+        on_fatal_error: Called when a commit fails; the member must stop.
 
     Attributes:
         commit_duration_histogram: Commit latency.
@@ -75,22 +75,22 @@ class Committer:
     def __init__(
         self,
         clock: IReactorTime,
-        pending: WriteBuffer,
+        write_buffer: WriteBuffer,
         backend: IBackend,
         run_in_writer: RunInThread,
-        stamp: Callable[[], None],
-        failed: Callable[[Failure], None],
+        write_consistent_index: Callable[[], None],
+        on_fatal_error: Callable[[Failure], None],
         limits: BatchLimits,
         activity: BackendActivity,
     ) -> None:
         self._clock = clock
-        self._write_buffer = pending
+        self._write_buffer = write_buffer
         self._backend = backend
-        self._run_in_backend_writer = run_in_writer
-        self._write_consistent_index = stamp
-        self._on_fatal_error = failed
+        self._run_in_writer = run_in_writer
+        self._write_consistent_index = write_consistent_index
+        self._on_fatal_error = on_fatal_error
         self._batch_interval_seconds, self._batch_operations_max, self._may_delay = limits
-        self._backend_activity = activity
+        self._activity = activity
         self._batch_interval_timer = Timer(clock)
         self._written_bytes_at_interval = 0
         self._abort_reason: Failure | None = None
@@ -167,10 +167,10 @@ class Committer:
         operations = self._write_buffer.operations
         batch = self._write_buffer.seal()
         assert batch is not None, "the open batch has operations"
-        self._is_committing, self._backend_activity.is_busy = True, operations > LARGE_BATCH_OPERATIONS_MIN
+        self._is_committing, self._activity.is_busy = True, operations > LARGE_BATCH_OPERATIONS_MIN
         self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
-        self._run_in_backend_writer(lambda: self._write(batch)).addCallbacks(
+        self._run_in_writer(lambda: self._write(batch)).addCallbacks(
             self._on_batch_committed, self._on_commit_failed
         )
 
@@ -183,9 +183,9 @@ class Committer:
         parts = self._write_buffer.drop_committed_batch()
         self.last_commit_duration_seconds = self._clock.seconds() - self._commit_started_at
         self.commit_duration_histogram.add(self.last_commit_duration_seconds)
-        self._is_committing = self._backend_activity.is_busy = False
+        self._is_committing = self._activity.is_busy = False
         if len(parts) > 1:
-            self._run_in_backend_writer(lambda: _free_batch_incrementally(parts))
+            self._run_in_writer(lambda: _free_batch_incrementally(parts))
         for callback in self.on_committed:
             callback()
         waiting, self._current_commit_waiters = self._current_commit_waiters, []
@@ -213,7 +213,7 @@ class Committer:
         self._start_batch_commit()
 
     def _on_commit_failed(self, failure: Failure) -> None:
-        self._is_committing = self._backend_activity.is_busy = False
+        self._is_committing = self._activity.is_busy = False
         waiting, self._current_commit_waiters = self._current_commit_waiters, []
         self.abort(failure)
         for done in waiting:

@@ -34,9 +34,9 @@ class Defragmentation:
     Defragments a running member's backend.
 
     Args:
-        compacted: Waits until no compaction is running.
-        exclusive: Runs a function while no database snapshot is being opened or installed.
-        failed: Called when neither backend is safe to use; the member must stop.
+        wait_for_compactions: Waits until no compaction is running.
+        run_under_snapshot_lock: Runs a function while no database snapshot is being opened or installed.
+        on_fatal_error: Called when neither backend is safe to use; the member must stop.
 
     Attributes:
         on_switched: Called when the copy has replaced the store, whose size has changed without a commit.
@@ -47,22 +47,22 @@ class Defragmentation:
     def __init__(
         self,
         backend: SwappableBackend,
-        pending: WriteBuffer,
+        write_buffer: WriteBuffer,
         writers: BackendWriters,
-        compacted: Callable[[], Deferred[None]],
-        replacement: Callable[[], ReplacementStore],
-        exclusive: Callable[[Callable[[], Any]], Deferred[Any]],
+        wait_for_compactions: Callable[[], Deferred[None]],
+        create_replacement_store: Callable[[], ReplacementStore],
+        run_under_snapshot_lock: Callable[[Callable[[], Any]], Deferred[Any]],
         now: Callable[[], float],
-        failed: Callable[[Failure], None],
+        on_fatal_error: Callable[[Failure], None],
     ) -> None:
         self._backend = backend
-        self._write_buffer = pending
-        self._committer, self._run_in_backend_writer, self._run_in_worker_thread = writers
-        self._wait_for_compactions = compacted
-        self._create_replacement_store = replacement
-        self._run_under_snapshot_lock = exclusive
+        self._write_buffer = write_buffer
+        self._committer, self._run_in_writer, self._run_in_worker = writers
+        self._wait_for_compactions = wait_for_compactions
+        self._create_replacement_store = create_replacement_store
+        self._run_under_snapshot_lock = run_under_snapshot_lock
         self._now = now
-        self._on_fatal_error = failed
+        self._on_fatal_error = on_fatal_error
         self._completion_waiters: list[Deferred[None]] = []
         self._is_stopped = False
         self._copy: StoreCopy | None = None
@@ -116,9 +116,9 @@ class Defragmentation:
         log_event(self._log.info, "defragmenting", current_db_size_bytes=before)
         store = StagedStore(self._create_replacement_store())
         require_space = partial(store.files.require_space, self._write_buffer.size_in_use_bytes())
-        await self._run_in_worker_thread(require_space)
+        await self._run_in_worker(require_space)
         try:
-            write = partial(_write_batch, await self._run_in_worker_thread(store.open), require_space)
+            write = partial(_write_batch, await self._run_in_worker(store.open), require_space)
             is_in_use = await self._copy_and_switch(store, write)
         except Exception:
             await self._discard(store)
@@ -144,7 +144,7 @@ class Defragmentation:
         def copy_next_part() -> Deferred[bool] | bool:
             if self._is_stopped:
                 raise StoppedError
-            return self._backend.target is source and self._run_in_backend_writer(copy.copy_next_part)
+            return self._backend.target is source and self._run_in_writer(copy.copy_next_part)
 
         def switch() -> Deferred[bool] | bool:
             return self._backend.target is source and Deferred.fromCoroutine(self._switch(store, copy))
@@ -158,15 +158,15 @@ class Defragmentation:
             self._copy, self._backend.on_written = None, []
 
     async def _discard(self, store: StagedStore) -> None:
-        await self._run_in_backend_writer(lambda: None)  # A commit may still be writing to the copy.
-        await self._run_in_worker_thread(store.discard)
+        await self._run_in_writer(lambda: None)  # A commit may still be writing to the copy.
+        await self._run_in_worker(store.discard)
 
     async def _switch(self, store: StagedStore, copy: StoreCopy) -> bool:
         await self._committer.flush_and_pause()
         try:
             copy.raise_if_failed()
-            await self._run_in_worker_thread(store.files.make_active)
-            store.put_in_use(self._backend, self._run_in_worker_thread)
+            await self._run_in_worker(store.files.make_active)
+            store.put_in_use(self._backend, self._run_in_worker)
             self._write_buffer.renew()
         except StoreInDoubtError:
             self._on_fatal_error(Failure())  # before a write reaches only one of the backends

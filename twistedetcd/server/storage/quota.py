@@ -26,7 +26,7 @@ class Quota:
     Args:
         bytes_max: The quota; ``None`` disables it.
         reported_bytes: The quota reported to clients; 0 for ``bytes_max``.
-        buffered_bytes: Returns the size of the writes that ``size`` does not include yet.
+        get_buffered_bytes: Returns the size of the writes that ``get_store_bytes`` does not include yet.
 
     Attributes:
         entry_bytes_max: Entries up to this length always fit; longer ones need `check`.
@@ -43,15 +43,15 @@ class Quota:
         self,
         bytes_max: int | None,
         request_bytes_max: int,
-        size: Callable[[], int],
+        get_store_bytes: Callable[[], int],
         reported_bytes: int = 0,
-        buffered_bytes: Callable[[], int] = int,
+        get_buffered_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self.bytes_max = bytes_max
         self.reported_quota_bytes = reported_bytes or bytes_max or 0
         self._request_bytes_max = self.entry_bytes_max = request_bytes_max
-        self._get_store_bytes = size
-        self._get_buffered_bytes = buffered_bytes
+        self._get_store_bytes = get_store_bytes
+        self._get_buffered_bytes = get_buffered_bytes
         self._estimated_free_bytes = self._uncommitted_bytes = 0
         self.on_quota_exceeded: list[Callable[[], None]] = []
         self.on_quota_nearly_full: list[Callable[[], None]] = []

@@ -52,24 +52,24 @@ class SnapshotFileSink:
     Writes a database snapshot in bbolt's format to a file.
 
     Args:
-        receiving: The file.
+        incoming_snapshot: The file.
         build_store: Copies the complete file into a new store.
         on_end: Called once at the end of the transfer, with whether that store is durable.
-        check_space: Called after each write with the bytes still expected and the total;
+        check_disk_space: Called after each write with the bytes still expected and the total;
             raises to end the transfer.
     """
 
     def __init__(
         self,
-        receiving: IncomingSnapshot,
+        incoming_snapshot: IncomingSnapshot,
         build_store: Callable[[], Deferred[None]],
         on_end: Callable[[bool], None],
-        check_space: Callable[[int, int], None],
+        check_disk_space: Callable[[int, int], None],
     ) -> None:
-        self._check_disk_space = check_space
-        self._incoming_snapshot = receiving
+        self._check_disk_space = check_disk_space
+        self._incoming_snapshot = incoming_snapshot
         self._build_store = build_store
-        self._on_transfer_ended = on_end
+        self._on_end = on_end
         self._has_ended = False
 
     def write(self, chunk: bytes) -> None:
@@ -98,7 +98,7 @@ class SnapshotFileSink:
     def _report_transfer_ended(self, succeeded: bool) -> None:
         if not self._has_ended:
             self._has_ended = True
-            self._on_transfer_ended(succeeded)
+            self._on_end(succeeded)
 
 
 @implementer(IImageSink)
@@ -123,10 +123,10 @@ class RecordStreamSink:
         on_end: Callable[[bool], None],
     ) -> None:
         self._store = store
-        self._snapshot_index = index
+        self._index = index
         self._create_loader = create_loader
-        self._run_in_worker_thread = run_in_worker
-        self._on_transfer_ended = on_end
+        self._run_in_worker = run_in_worker
+        self._on_end = on_end
         self._chunks: list[bytes] = []
         self._buffered_bytes = 0
         self._is_complete = self._is_aborted = False
@@ -171,7 +171,7 @@ class RecordStreamSink:
             raise self._error
 
     async def _load(self) -> None:
-        run = self._run_in_worker_thread
+        run = self._run_in_worker
         try:
             loader = self._create_loader(await run(self._store.open))
             while chunks := await self._take_chunks():
@@ -186,14 +186,14 @@ class RecordStreamSink:
 
     def _on_loading_ended(self, result: Any, ended: Deferred[None]) -> Any:
         try:
-            self._on_transfer_ended(self._error is None)
+            self._on_end(self._error is None)
         finally:
             ended.callback(None)
         return result
 
     def _complete_store(self, loader: RecordStreamLoader) -> None:
         self._store.checksum = loader.finish()
-        self._store.files.keep_for_snapshot(self._snapshot_index)
+        self._store.files.keep_for_snapshot(self._index)
 
     async def _take_chunks(self) -> list[bytes]:
         """Wait for the next part of the stream, and return it; nothing at the end."""

@@ -119,8 +119,8 @@ class SnapshotTransfer:
     Creates, receives and installs a member's database snapshots.
 
     Args:
-        require_space: Given the bytes still to be written and the snapshot's size, raises ``MemberError``
-            unless they fit in the store's directory.
+        require_disk_space: Given the bytes still to be written and the snapshot's size, raises
+            ``MemberError`` unless they fit in the store's directory.
 
     Attributes:
         on_snapshot_loaded: Called with `LoadedState.activate`.
@@ -137,24 +137,24 @@ class SnapshotTransfer:
         clock: IReactorTime,
         backend: SwappableBackend,
         writers: BackendWriters,
-        images: DBSnapshotStore,
+        db_snapshot_store: DBSnapshotStore,
         snapshotter: ISnapshotter,
-        replica: ReplicatedStateHooks,
+        replicated_state_hooks: ReplicatedStateHooks,
         create_replacement_store: Callable[[], ReplacementStore],
-        require_space: Callable[[int, int], None],
+        require_disk_space: Callable[[int, int], None],
     ) -> None:
         self._backend = backend
-        self._committer, self._run_in_worker_thread = writers.committer, writers.run_in_worker
+        self._committer, self._run_in_worker = writers.committer, writers.run_in_worker
         self._create_replacement_store = create_replacement_store
-        self._db_snapshot_store = images
+        self._db_snapshot_store = db_snapshot_store
         self._snapshotter = ISnapshotter(snapshotter)
         self._scheduler = Scheduler(clock)
-        self._replicated_state_hooks = replica
+        self._replicated_state_hooks = replicated_state_hooks
         self._clock = clock
         self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
         self.on_damage_found: list[Callable[[Failure], None]] = []
         self.known_damage = ""
-        self._require_disk_space = require_space
+        self._require_disk_space = require_disk_space
         self.snapshot_receive_stats: dict[int, SnapshotStats] = {}
         self.is_installing_snapshot = False
         self.download_duration_histogram = Histogram(0.01, 2, 17)
@@ -182,7 +182,7 @@ class SnapshotTransfer:
         # Their files stay, because the WAL may record one of them. The next start removes the others.
         for stores in (self._received_stores, self._accepted_stores):
             while stores:
-                await self._run_in_worker_thread(stores.popitem()[1].close)
+                await self._run_in_worker(stores.popitem()[1].close)
 
     def run_under_snapshot_lock(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` while no database snapshot is being opened or installed."""
@@ -328,15 +328,15 @@ class SnapshotTransfer:
 
         slices = fill()
         try:
-            while await self._run_in_worker_thread(lambda: next(slices, self) is not self):
+            while await self._run_in_worker(lambda: next(slices, self) is not self):
                 if self._scheduler.stopped:
                     raise StoppedError
         except Exception:
             slices.close()
             try:
-                await self._run_in_worker_thread(store.discard)
+                await self._run_in_worker(store.discard)
             finally:
-                await self._run_in_worker_thread(file.abort)
+                await self._run_in_worker(file.abort)
             raise
         self._add_received_store(snapshot.index, store)
 
@@ -356,7 +356,7 @@ class SnapshotTransfer:
                 self._add_received_store(index, store)
             transfer_ended(succeeded)
 
-        sink = RecordStreamSink(store, index, create_loader, self._run_in_worker_thread, loading_ended)
+        sink = RecordStreamSink(store, index, create_loader, self._run_in_worker, loading_ended)
         self._stream_sinks[sink] = ended = sink.start()
         ended.addCallback(lambda _: self._forget_sink(sink))
         return sink
@@ -370,7 +370,7 @@ class SnapshotTransfer:
             self._discard(store)
 
     def _discard(self, store: StagedStore) -> None:
-        self._run_in_worker_thread(store.discard).addErrback(
+        self._run_in_worker(store.discard).addErrback(
             lambda failure: self._log.warn(
                 "failed to remove an unused snapshot: {reason}", reason=failure.getErrorMessage()
             )
@@ -381,7 +381,7 @@ class SnapshotTransfer:
     def save_raft_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received raft snapshot. A restart uses it only once the WAL records it."""
         self._accepted_stores[snapshot.index] = self._received_stores.pop(snapshot.index)
-        return self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
+        return self._run_in_worker(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """
@@ -405,23 +405,23 @@ class SnapshotTransfer:
         try:
             await self._switch_to(store)
         except Exception:
-            await self._run_in_worker_thread(store.close)  # The WAL records it, so the next start needs it.
+            await self._run_in_worker(store.close)  # The WAL records it, so the next start needs it.
             raise
         self.is_installing_snapshot = False
-        await self._run_in_worker_thread(partial(self._db_snapshot_store.remove_obsolete_snapshots, index))
+        await self._run_in_worker(partial(self._db_snapshot_store.remove_obsolete_snapshots, index))
         log_event(self._log.info, "applied snapshot", incoming_leader_snapshot_index=index)
 
     async def _switch_to(self, store: StagedStore) -> None:
         loaded = await self._scheduler.run(self._replicated_state_hooks.reload(store.backend), is_bulk=True)
         try:
             await self._committer.flush_and_pause()
-            await self._run_in_worker_thread(store.files.make_active)
+            await self._run_in_worker(store.files.make_active)
             if self._scheduler.stopped:
                 raise StoppedError
         except BaseException:
             loaded.close()
             raise
-        store.put_in_use(self._backend, self._run_in_worker_thread)
+        store.put_in_use(self._backend, self._run_in_worker)
         for listener in self.on_snapshot_loaded:
             listener(loaded.activate)
         self._committer.resume()
@@ -437,8 +437,8 @@ class SnapshotTransfer:
 class _DamageReportingSnapshot:
     """A database snapshot that also reports damage to the member, since its readers only end the transfer."""
 
-    def __init__(self, image: IImage, report: Callable[[DataDamagedError], None]) -> None:
-        self._image, self._report_damage = image, report
+    def __init__(self, image: IImage, report_damage: Callable[[DataDamagedError], None]) -> None:
+        self._image, self._report_damage = image, report_damage
         self.size_bytes = image.size_bytes
 
     def chunks(self) -> Iterator[bytes]:

@@ -78,8 +78,8 @@ class RaftSnapshotManager:
     Takes raft snapshots and purges old files, one operation at a time.
 
     Args:
-        failed: Called when a snapshot fails; the member must stop.
-        recorded: Index of the newest snapshot recorded in the WAL, or 0.
+        on_fatal_error: Called when a snapshot fails; the member must stop.
+        snapshot_index: Index of the newest snapshot recorded in the WAL, or 0.
     """
 
     _log = Logger()
@@ -90,23 +90,23 @@ class RaftSnapshotManager:
         snapshotter: ISnapshotter,
         wal: IWAL,
         run_in_worker: RunInThread,
-        source: SnapshotSource,
-        failed: Callable[[Failure], None],
+        snapshot_source: SnapshotSource,
+        on_fatal_error: Callable[[Failure], None],
         policy: SnapshotPolicy,
-        recorded: int,
+        snapshot_index: int,
     ) -> None:
         self._clock = clock
         self._snapshotter = ISnapshotter(snapshotter)
         self._wal = wal
-        self._run_in_worker_thread = run_in_worker
-        self._snapshot_source = source
-        self._on_fatal_error = failed
+        self._run_in_worker = run_in_worker
+        self._snapshot_source = snapshot_source
+        self._on_fatal_error = on_fatal_error
         self._entries_per_snapshot, self._wal_segments_max, self._snapshot_files_max = policy
-        self.snapshot_index = recorded
+        self.snapshot_index = snapshot_index
         self._next_snapshot_index = (
             _NEVER_SNAPSHOT_THRESHOLD
             if policy.entries_per_snapshot is None
-            else recorded + policy.entries_per_snapshot
+            else snapshot_index + policy.entries_per_snapshot
         )
         self._next_snapshot_at_wal_bytes = (
             _NEVER_SNAPSHOT_THRESHOLD if policy.entries_per_snapshot is None else WAL_BYTES_PER_SNAPSHOT
@@ -150,7 +150,7 @@ class RaftSnapshotManager:
         await self._snapshot_source.commit_backend()
         if not self._is_stopped:
             began = self._clock.seconds()
-            await self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
+            await self._run_in_worker(lambda: self._snapshotter.save(snapshot))
             self.save_duration_histogram.add(self._clock.seconds() - began)
         if not self._is_stopped:
             await self._snapshot_source.record_snapshot_in_wal(snapshot)
@@ -178,7 +178,7 @@ class RaftSnapshotManager:
         if not self._is_stopped:
             self._snapshot_source.purge_db_snapshots()
             segments = await self._wal.purge(self._wal_segments_max)
-            snapshots = await self._run_in_worker_thread(
+            snapshots = await self._run_in_worker(
                 lambda: self._snapshotter.purge(self._snapshot_files_max, self.snapshot_index)
             )
             if segments or snapshots:
