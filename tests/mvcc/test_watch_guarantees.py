@@ -70,7 +70,7 @@ class Simulation:
         self.stack = WatchedStack(compaction_batch=3)
         self.store = self.stack.store
         self.watches = self.stack.watches = watches(self.store)
-        self.watches.wake = self.stack.wake
+        self.watches.attach_scheduler(self.stack.wake)
         self.work: Generator[None] | None = None
         self.compactions: list[Iterator[None]] = []
         self.receivers = [Receiver() for _ in range(4)]

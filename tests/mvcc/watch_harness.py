@@ -74,7 +74,7 @@ class WatchedStack(Stack):
         super().start()
         self.watches = Watches(self.store)
         self.woken = False
-        self.watches.wake = self.wake
+        self.watches.attach_scheduler(self.wake)
 
     def wake(self) -> None:
         self.woken = True

@@ -119,16 +119,16 @@ class ReplaceableBackend:
         self._on_unused_by_backend: dict[int, Callable[[], None]] = {}
         self.long_reads: dict[ReplaceableView, None] = {}
         """The open views that were never renewed, oldest first."""
-        self.on_written: list[Callable[[Batch], None]] = []
-        """Called in the writer thread with each batch that ``target`` has committed."""
+        self._repeat_write: Callable[[Batch], None] | None = None
 
     def read(self) -> ReplaceableView:
         return ReplaceableView(self)
 
     def write(self, batch: Batch) -> None:
         self.target.write(batch)
-        for written in self.on_written:
-            written(batch)
+        # Read once, because the reactor may reset it while this runs in the writer thread.
+        if (repeat := self._repeat_write) is not None:
+            repeat(batch)
 
     def size_bytes(self) -> int:
         return self.target.size_bytes()
@@ -141,9 +141,13 @@ class ReplaceableBackend:
 
     # Swapping the backend.
 
+    def repeat_writes(self, repeat: Callable[[Batch], None] | None) -> None:
+        """Pass each batch that ``target`` has committed to ``repeat``, in the writer thread; `None` stops."""
+        self._repeat_write = repeat
+
     def replace(self, target: IBackend, on_unused: Callable[[], None]) -> None:
         """Switch to another backend; call ``on_unused`` once the old one has no open views."""
-        old, self.target, self.on_written = self.target, target, []
+        old, self.target, self._repeat_write = self.target, target, None
         if self._open_view_counts.get(id(old)):
             self._on_unused_by_backend[id(old)] = on_unused
         else:

@@ -79,7 +79,6 @@ class Watches:
     Attributes:
         count: The number of active watches.
         delivered_event_count: The number of events delivered, summed over all watches.
-        wake: Set by the scheduler, and called when `work` needs to run.
     """
 
     def __init__(self, store: Store, failed: Callable[[], None] | None = None) -> None:
@@ -107,8 +106,12 @@ class Watches:
         self.count = 0
         self.delivered_event_count = 0
         self.revision: int = store.revision
-        self.wake: Callable[[], None] = _do_nothing
+        self._wake: Callable[[], None] = _do_nothing
         store.on_large_revision_slice = self._match_large_revision_slice
+
+    def attach_scheduler(self, wake: Callable[[], None]) -> None:
+        """Call ``wake`` whenever `work` needs to run."""
+        self._wake = wake
 
     # Adding and removing watches.
 
@@ -149,7 +152,7 @@ class Watches:
         else:
             watch.place = self._lagging_watches
             self._lagging_watches[watch] = None
-            self.wake()
+            self._wake()
 
     def cancel(self, watch: Watch) -> None:
         if watch.place is None:
@@ -186,7 +189,7 @@ class Watches:
             for watch in watches:
                 watch.place = self._lagging_watches
             self._lagging_watches.update(watches)
-            self.wake()
+            self._wake()
 
     @property
     def unpublished_revision_count(self) -> int:
@@ -213,9 +216,9 @@ class Watches:
             self._unpublished_bytes += sum(
                 CHANGE_OVERHEAD_BYTES + (0 if record is None else len(record)) for _, _, record in changes
             )
-            self.wake()
+            self._wake()
         if self._groups_held_at_large_revision:
-            self.wake()
+            self._wake()
 
     def _publish_queued_revisions(self) -> None:
         """Deliver a bounded number of queued revisions to the watches that are up to date."""
@@ -399,7 +402,7 @@ class Watches:
         if cohort.count:
             self._next_watch_sequence_number += 1
             self._lagging_cohorts[self._next_watch_sequence_number] = cohort
-            self.wake()
+            self._wake()
 
     def _move_held_groups_to_lagging(self) -> None:
         """Move a bounded number of watch groups affected by a very large revision from synced to lagging."""
@@ -507,4 +510,4 @@ class Watches:
 
 
 def _do_nothing() -> None:
-    """Do nothing; this is the default callback for `Watches.wake`."""
+    """Do nothing; this is the callback until `Watches.attach_scheduler` is called."""

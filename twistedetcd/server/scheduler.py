@@ -140,7 +140,7 @@ class Scheduler:
 
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
         self._clock = clock
-        self.pause_seconds = pause_seconds
+        self.pause_seconds = self._usual_pause_seconds = pause_seconds
         self._internal_task_queue = _TaskQueue(running_max, running_max)
         self._read_queues = _TaskQueue(RUNNING_READS_MAX, READS_PER_CONNECTION_MAX), _TaskQueue(1, 1)
         self._inspection_queues = (
@@ -153,6 +153,11 @@ class Scheduler:
         self._turns_since_inspection = 0
         self._next_slice_timer = Timer(clock)
         self.stopped = False
+
+    def set_urgent(self, is_urgent: bool) -> None:
+        """Shorten the pause between steps to `URGENT_PAUSE_SECONDS`, or restore it."""
+        usual_seconds = self._usual_pause_seconds
+        self.pause_seconds = min(usual_seconds, URGENT_PAUSE_SECONDS) if is_urgent else usual_seconds
 
     def run(self, work: Work[Any], group: Hashable = None, is_bulk: bool = False) -> Deferred[Any]:
         """
@@ -361,7 +366,7 @@ class CompactionQueue:
     def __init__(
         self, scheduler: Scheduler, on_fatal_error: Callable[[Failure], None], now: Callable[[], float]
     ) -> None:
-        self._scheduler, self._usual_pause_seconds = scheduler, scheduler.pause_seconds
+        self._scheduler = scheduler
         self._on_fatal_error = on_fatal_error
         self._now = now
         self.slice_ms_histogram = Histogram(1, 2, 13)
@@ -385,10 +390,7 @@ class CompactionQueue:
 
     def set_urgent(self, is_urgent: bool) -> None:
         """Shorten the pauses between slices, with which writes can outrun a compaction, or restore them."""
-        pause_seconds = self._usual_pause_seconds
-        self._scheduler.pause_seconds = (
-            min(pause_seconds, URGENT_PAUSE_SECONDS) if is_urgent else pause_seconds
-        )
+        self._scheduler.set_urgent(is_urgent)
 
     def _run_timed_compaction(self, revision: int, work: Work[None]) -> Work[None]:
         """Run a compaction's work, recording and logging its duration."""

@@ -216,7 +216,7 @@ class FailureTests(WindowCase):
 
     def test_quota_is_checked_when_the_turn_comes(self):
         writes, quota = self.burst(3), self.running.member.quota
-        quota.get_exempt_bytes = lambda: -quota.bytes_max
+        quota.exempt(lambda: -quota.bytes_max)
         quota.refresh_free_bytes()
         self.finish()
         self.assertEqual((NoSpaceError.code, NoSpaceError.message), writes[2].outcome)
@@ -278,7 +278,7 @@ class SpaceTests(WindowCase):
         super().setUp()
         self.finish()
         self.quota = quota = self.running.member.quota
-        quota.get_exempt_bytes = lambda: 10_000 + quota._get_store_bytes() - quota.bytes_max
+        quota.exempt(lambda: 10_000 + quota._get_store_bytes() - quota.bytes_max)
         quota.set_waiting(True, False)
         quota.refresh_free_bytes()
         self.blocked = self.put()
@@ -289,7 +289,7 @@ class SpaceTests(WindowCase):
         self.running.pump(1)
         self.assertEqual([], self.completed)
         self.assert_succeeded([role])
-        self.quota.get_exempt_bytes = lambda: 0
+        self.quota.exempt(lambda: 0)
         self.quota.refresh_free_bytes()
         self.running.pump(0.2)
         self.assertEqual([self.blocked, small], self.completed)

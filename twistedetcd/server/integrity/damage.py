@@ -87,7 +87,7 @@ class DamageHandler:
         """Record that the store is damaged, or with `None` that all of it has been found intact."""
         is_new = self._damage is None
         self._damage = damage
-        self._snapshot_transfer.known_damage = "" if damage is None else str(damage)
+        self._snapshot_transfer.on_damage_changed(damage)
         if damage is None:
             self._timer.stop()
         elif is_new and self._is_running and not self._is_deciding:

@@ -22,7 +22,7 @@ class WatchDriver:
         self._watches = watches
         self._on_fatal_error = on_fatal_error
         self._is_delivering_events = False
-        watches.wake = self.wake
+        watches.attach_scheduler(self.wake)
 
     def wake(self) -> None:
         """Start delivering pending events, unless delivery is in progress."""

@@ -97,7 +97,8 @@ class AutoDefragmentation:
             self._attempt = Deferred.fromCoroutine(self._run(skips_turn)).addErrback(self._on_failure)
 
     async def _run(self, skips_turn: bool) -> None:
-        self._reports.wants_to_defragment = True
+        # Announced before the poll, so that of two members that begin together at least one sees the other.
+        self._reports.announce_defragmentation()
         try:
             reports = {} if skips_turn else await self._reports.poll()
             # An operator's run may have passed the records that were deleted since it began.
@@ -108,7 +109,7 @@ class AutoDefragmentation:
             compacted, size_bytes = self._store.compacted, self._write_buffer.size_bytes()
             await self._defragmentation.run()
         finally:
-            self._reports.wants_to_defragment = False
+            self._reports.withdraw_defragmentation()
         self._compacted_at_last_run, self._may_have_older_gaps = compacted, False
         self._finished_at = self._clock.seconds()
         self._actions.record(

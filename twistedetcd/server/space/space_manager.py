@@ -70,7 +70,7 @@ class SpaceManager:
         self._alarm_controller, self._defragmentation = tools.alarm_controller, tools.defragmentation
         self._is_beside_etcd = tools.is_beside_etcd
         self._kept_tombstone_bytes = self._measured_compact_revision = 0
-        self._quota.get_exempt_bytes = self._get_exempt_bytes
+        self._quota.exempt(self._get_exempt_bytes)
         self._timer = Timer(clock)
         self._round: Deferred[None] = succeed(None)
         self._revision_when_ready: int | None = None

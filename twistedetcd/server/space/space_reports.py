@@ -61,9 +61,6 @@ class SpaceReports:
 
     Args:
         keep_seconds: The value of ``--quota-auto-compact``, or 0.
-
-    Attributes:
-        wants_to_defragment: What this member reports.
     """
 
     def __init__(
@@ -76,9 +73,17 @@ class SpaceReports:
     ) -> None:
         self._write_buffer, self._quota, self._peers = write_buffer, quota, peers
         self._revision_of_age, self._keep_seconds = revision_of_age, keep_seconds
-        self.wants_to_defragment = False
+        self._wants_to_defragment = False
         self._has_policy_by_peer: dict[int, bool] = {}
         peers.rpc.handlers[SPACE_REPORT_RPC.name] = self._handle_report_rpc
+
+    def announce_defragmentation(self) -> None:
+        """Report that this member wants to defragment, so that its peers postpone their own runs."""
+        self._wants_to_defragment = True
+
+    def withdraw_defragmentation(self) -> None:
+        """Undo `announce_defragmentation`, whether or not the member has defragmented."""
+        self._wants_to_defragment = False
 
     def _handle_report_rpc(self, body: bytes) -> Deferred[bytes]:
         return succeed(SPACE_REPORT_STRUCT.pack(*self.local_report(decode_uint64(body) / 1000)))
@@ -93,7 +98,7 @@ class SpaceReports:
             main_revision_of(finished or b"") if self._keep_seconds else -1,
             self._revision_of_age(age_seconds),
             self._revision_of_age(max(0.0, age_seconds - WRITE_WAIT_SECONDS)),
-            self.wants_to_defragment,
+            self._wants_to_defragment,
         )
 
     async def poll(self) -> dict[int, SpaceReport]:

@@ -56,6 +56,14 @@ class BackendActivity:
 
     is_busy: bool = False
 
+    def on_commit_started(self, operations: int) -> None:
+        """Record that a batch with so many writes is being committed."""
+        self.is_busy = operations > LARGE_BATCH_OPERATIONS_MIN
+
+    def on_commit_ended(self) -> None:
+        """Record that the commit has succeeded or failed."""
+        self.is_busy = False
+
 
 class Committer:
     """
@@ -167,7 +175,8 @@ class Committer:
         operations = self._write_buffer.operations
         batch = self._write_buffer.seal()
         assert batch is not None, "the open batch has operations"
-        self._is_committing, self._activity.is_busy = True, operations > LARGE_BATCH_OPERATIONS_MIN
+        self._is_committing = True
+        self._activity.on_commit_started(operations)
         self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
         self._run_in_writer(lambda: self._write(batch)).addCallbacks(
@@ -183,7 +192,8 @@ class Committer:
         parts = self._write_buffer.drop_committed_batch()
         self.last_commit_duration_seconds = self._clock.seconds() - self._commit_started_at
         self.commit_duration_histogram.add(self.last_commit_duration_seconds)
-        self._is_committing = self._activity.is_busy = False
+        self._is_committing = False
+        self._activity.on_commit_ended()
         if len(parts) > 1:
             self._run_in_writer(lambda: _free_batch_incrementally(parts))
         for callback in self.on_committed:
@@ -213,7 +223,8 @@ class Committer:
         self._start_batch_commit()
 
     def _on_commit_failed(self, failure: Failure) -> None:
-        self._is_committing = self._activity.is_busy = False
+        self._is_committing = False
+        self._activity.on_commit_ended()
         waiting, self._current_commit_waiters = self._current_commit_waiters, []
         self.abort(failure)
         for done in waiting:

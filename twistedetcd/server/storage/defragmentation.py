@@ -139,7 +139,7 @@ class Defragmentation:
         source = self._backend.target
         self._copy = copy = StoreCopy(source, write)
         self._written_bytes_at_start = self._write_buffer.written_bytes
-        self._backend.on_written = [copy.repeat_write]
+        self._backend.repeat_writes(copy.repeat_write)
 
         def copy_next_part() -> Deferred[bool] | bool:
             if self._is_stopped:
@@ -155,7 +155,8 @@ class Defragmentation:
             self._copy = None
             return bool(await self._run_under_snapshot_lock(switch))
         finally:
-            self._copy, self._backend.on_written = None, []
+            self._copy = None
+            self._backend.repeat_writes(None)
 
     async def _discard(self, store: StagedStore) -> None:
         await self._run_in_writer(lambda: None)  # A commit may still be writing to the copy.

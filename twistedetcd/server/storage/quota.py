@@ -36,7 +36,6 @@ class Quota:
         on_space_needed: Called instead of ``on_quota_exceeded`` while writes wait; see `set_waiting`.
         on_space_changed: Called when a waiting write may fit, or must no longer wait.
         has_seen_write: Whether a client has sent a write to this member while it was nearly full.
-        get_exempt_bytes: Returns the part of the store that the space policy does not count as used.
     """
 
     def __init__(
@@ -58,7 +57,7 @@ class Quota:
         self.on_space_needed: list[Callable[[], None]] = []
         self.on_space_changed: list[Callable[[], None]] = []
         self.has_seen_write = False
-        self.get_exempt_bytes: Callable[[], int] = lambda: 0
+        self._get_exempt_bytes: Callable[[], int] = lambda: 0
         self._may_wait = self._waits_for_disarm = False
         self.refresh_free_bytes()
 
@@ -83,12 +82,16 @@ class Quota:
         """Whether no space is left."""
         return self.bytes_max is not None and self._estimated_free_bytes <= 0
 
+    def exempt(self, get_exempt_bytes: Callable[[], int]) -> None:
+        """From the next refresh on, do not count as used the part of the store that the function returns."""
+        self._get_exempt_bytes = get_exempt_bytes
+
     def refresh_free_bytes(self) -> None:
         """Recompute the free space from the store's current size."""
         if self.bytes_max is not None:
             # What was written during a commit is in the next batch. Buffered deletions must not count.
             self._uncommitted_bytes = min(self._uncommitted_bytes, self._get_buffered_bytes())
-            used_bytes = self._get_store_bytes() - self.get_exempt_bytes()
+            used_bytes = self._get_store_bytes() - self._get_exempt_bytes()
             self._estimated_free_bytes = self.bytes_max - used_bytes - self._uncommitted_bytes
             self._on_limits_changed()
 

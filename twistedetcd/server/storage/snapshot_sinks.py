@@ -192,7 +192,7 @@ class RecordStreamSink:
         return result
 
     def _complete_store(self, loader: RecordStreamLoader) -> None:
-        self._store.checksum = loader.finish()
+        self._store.on_filled(loader.finish())
         self._store.files.keep_for_snapshot(self._index)
 
     async def _take_chunks(self) -> list[bytes]:

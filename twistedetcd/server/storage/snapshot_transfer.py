@@ -125,7 +125,7 @@ class SnapshotTransfer:
     Attributes:
         on_snapshot_loaded: Called with `LoadedState.activate`.
         on_damage_found: Called when a snapshot or a corruption check finds the store damaged.
-        known_damage: While this message is set, no snapshot is created.
+        known_damage: The message of the damage that `on_damage_changed` has reported, if any.
         snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
     """
@@ -167,6 +167,10 @@ class SnapshotTransfer:
         self._received_stores: dict[int, StagedStore] = {}
         """The stores of the received snapshots that raft has not accepted yet, by index."""
         self._accepted_stores: dict[int, StagedStore] = {}
+
+    def on_damage_changed(self, damage: BaseException | None) -> None:
+        """Create no snapshot while the store is damaged; `None` means that it has been found intact."""
+        self.known_damage = "" if damage is None else str(damage)
 
     def stop(self) -> Deferred[None]:
         """Abort snapshot work in progress; fires once its disk I/O has finished."""
@@ -317,9 +321,8 @@ class SnapshotTransfer:
             require_space = partial(
                 self._check_batch_fits, backend, self._estimate_store_bytes(file.size_bytes)
             )
-            store.checksum = yield from self._db_snapshot_store.copy_into(
-                backend, file, snapshot, require_space
-            )
+            checksum = yield from self._db_snapshot_store.copy_into(backend, file, snapshot, require_space)
+            store.on_filled(checksum)
             if self._backend.durable:
                 store.files.keep_for_snapshot(snapshot.index)
                 file.abort()

@@ -23,13 +23,15 @@ class SwappableBackend(Protocol):
     target: IBackend
     durable: bool
     batch_operations_max: int
-    on_written: list[Callable[[Batch], None]]
 
     def read(self) -> IReadTransaction:
         """Open a read transaction on the current target."""
 
     def size_in_use_bytes(self) -> int:
         """Return the size of the current target, without free pages."""
+
+    def repeat_writes(self, repeat: Callable[[Batch], None] | None) -> None:
+        """Pass each committed batch to ``repeat``, until the target is replaced or `None` is given."""
 
     def replace(self, target: IBackend, on_unused: Callable[[], None]) -> None:
         """Switch to another backend; call ``on_unused`` once the old one has no open views."""
@@ -72,14 +74,13 @@ class StagedStore:
 
     Attributes:
         files: The store's files.
-        checksum: The checksum of its records, once it holds a whole snapshot.
     """
 
     _log = Logger()
 
     def __init__(self, files: ReplacementStore) -> None:
         self.files = files
-        self.checksum: RecordChecksum | None = None
+        self._checksum: RecordChecksum | None = None
         self._backend: IBackend | None = None
 
     @property
@@ -92,6 +93,10 @@ class StagedStore:
         """Open and return the backend. Blocks."""
         self._backend = self.files.open()
         return self._backend
+
+    def on_filled(self, checksum: RecordChecksum | None) -> None:
+        """Record that the store holds a whole snapshot, whose records have this checksum."""
+        self._checksum = checksum
 
     def close(self) -> None:
         """Close the backend and keep its files, unless it is in use. Blocks."""
@@ -120,5 +125,5 @@ class StagedStore:
             )
 
         active.replace(new, on_unused)
-        if self.checksum is not None:
-            active.adopt_checksum(self.checksum)
+        if self._checksum is not None:
+            active.adopt_checksum(self._checksum)
