@@ -8,7 +8,7 @@ A write is in one of these states, and only this module moves it to another::
                   v      +--> FORWARDED --+
                  HELD ---+
 
-- ``WAITING``: It waits for its turn in the window, which limits the bytes in the later states. Or it waits
+- ``WAITING``: It waits to enter the window, which limits the bytes in the later states. Or it waits
   for space in the store, or behind a change of users. Most writes skip this state;
   `twistedetcd.server.consensus.intake` decides.
 - ``QUEUED``: Raft gets it at the end of this reactor turn, or after the fsync in flight.

@@ -1,8 +1,9 @@
 """
 Every peer RPC: how long it may take, whether it is repeated, and what its refusal means.
 
-etcd and earlier releases refuse an RPC that they lack with ``UNIMPLEMENTED``. No column has a default, so a
-new row cannot forget one. The string after a row gives its request and response; numbers have eight bytes.
+No column has a default, so a new row cannot forget one. The string after a row gives its request and
+response, in which numbers have eight bytes. etcd and earlier releases refuse an RPC that they lack with
+``UNIMPLEMENTED``, so the string also says what the caller concludes about a recipient that refuses.
 """
 
 from __future__ import annotations
@@ -92,117 +93,150 @@ class PeerRPCKind(NamedTuple):
         name: Its name on the wire, and the key of its handler.
         timeout: How long one attempt may take.
         repeat: When it is sent again.
-        if_refused: What its caller concludes if the recipient lacks it.
     """
 
     name: str
     timeout: Timeout
     repeat: Repeat
-    if_refused: str
 
 
 # To the leader, for a client or a joining member.
 
-RENEW_RPC = PeerRPCKind("lease-renew", ROUND_TRIP, Repeat.IF_UNANSWERED, "Every member serves it.")
-"""Takes a lease ID, renews the lease and returns its TTL, or 0 if it is gone."""
-RENEW_BATCH_RPC = PeerRPCKind(
-    "lease-renew-batch", ROUND_TRIP, Repeat.IF_UNANSWERED, "For this term, renewals are sent one by one."
-)
-"""`RENEW_RPC` for many leases."""
-TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ROUND_TRIP, Repeat.IF_UNANSWERED, "Every member serves it.")
-"""Takes a ``LeaseTimeToLiveRequest``, and returns its response without a header."""
-PROMOTE_RPC = PeerRPCKind("promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The client gets the refusal.")
-"""Takes a learner's ID, promotes it and returns all members as JSON."""
-PROMOTE_WITH_TOKEN_RPC = PeerRPCKind(
-    "promote-with-token",
-    REST_OF_REQUEST,
-    Repeat.IF_NOT_EXECUTED,
-    "The leader is not etcd, so it needs no token.",
-)
-"""`PROMOTE_RPC` followed by the client's auth token. Only for a Go etcd leader, which requires that."""
-AUTO_CHANGE_RPC = PeerRPCKind(
-    "auto-change", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The leader is not self-managing."
-)
-"""Forwards the ``ChangeRequest`` of a member that wants to join."""
-AUTO_PROMOTE_RPC = PeerRPCKind(
-    "auto-promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED, "The leader is not self-managing."
-)
-"""Takes a learner's applied index, then its identity. Returns why it must wait, if so."""
+RENEW_RPC = PeerRPCKind("lease-renew", ROUND_TRIP, Repeat.IF_UNANSWERED)
+"""Takes a lease ID, renews the lease and returns its TTL, or 0 if it is gone. Every member serves it."""
+RENEW_BATCH_RPC = PeerRPCKind("lease-renew-batch", ROUND_TRIP, Repeat.IF_UNANSWERED)
+"""`RENEW_RPC` for many leases. If refused: for this term, renewals are sent one by one."""
+TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ROUND_TRIP, Repeat.IF_UNANSWERED)
+"""Takes a ``LeaseTimeToLiveRequest``, and returns its response without a header. Every member serves it."""
+PROMOTE_RPC = PeerRPCKind("promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED)
+"""
+Takes a learner's ID, promotes it and returns all members as JSON.
+
+If refused: the client gets the refusal.
+"""
+PROMOTE_WITH_TOKEN_RPC = PeerRPCKind("promote-with-token", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED)
+"""
+`PROMOTE_RPC` followed by the client's auth token. Only for a Go etcd leader, which requires that.
+
+If refused: the leader is not etcd, so it needs no token.
+"""
+AUTO_CHANGE_RPC = PeerRPCKind("auto-change", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED)
+"""
+Forwards the ``ChangeRequest`` of a member that wants to join.
+
+If refused: the leader is not self-managing.
+"""
+AUTO_PROMOTE_RPC = PeerRPCKind("auto-promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED)
+"""
+Takes a learner's applied index, then its identity. Returns why it must wait, if so.
+
+If refused: the leader is not self-managing.
+"""
 
 # From a leader that looks for a successor.
 
-DISK_REPORT_RPC = PeerRPCKind("disk-report", ROUND_TRIP, Repeat.NEVER, "The speed of its disk is unknown.")
-"""Returns a ``DiskReport``."""
-STORAGE_DELAY_RPC = PeerRPCKind(
-    "storage-delay", ROUND_TRIP, Repeat.NEVER, "Its storage counts as not stalled."
-)
-"""Returns the milliseconds that the member's storage currently takes."""
-STORE_HEALTH_RPC = PeerRPCKind(
-    "store-health", ROUND_TRIP, Repeat.NEVER, "It would stop at damage, so it counts as intact."
-)
-"""Returns a ``Health``. A damaged member also polls it, until the others can spare that member."""
-TRANSFER_NOTICE_RPC = PeerRPCKind(
-    "slow-disk-transfer", ROUND_TRIP, Repeat.NEVER, "It does not get the leadership."
-)
-"""Announces a transfer away from a slow disk, and so starts the cooldown."""
+DISK_REPORT_RPC = PeerRPCKind("disk-report", ROUND_TRIP, Repeat.NEVER)
+"""Returns a ``DiskReport``. If refused: the speed of its disk is unknown."""
+STORAGE_DELAY_RPC = PeerRPCKind("storage-delay", ROUND_TRIP, Repeat.NEVER)
+"""
+Returns the milliseconds that the member's storage currently takes.
+
+If refused: its storage counts as not stalled.
+"""
+STORE_HEALTH_RPC = PeerRPCKind("store-health", ROUND_TRIP, Repeat.NEVER)
+"""
+Returns a ``Health``. A damaged member also polls it, until the others can spare that member.
+
+If refused: it would stop at damage, so it counts as intact.
+"""
+TRANSFER_NOTICE_RPC = PeerRPCKind("slow-disk-transfer", ROUND_TRIP, Repeat.NEVER)
+"""
+Announces a transfer away from a slow disk, and so starts the cooldown.
+
+If refused: it does not get the leadership.
+"""
 
 # What the other members run.
 
-CAPABILITIES_RPC = PeerRPCKind(
-    "capabilities", ROUND_TRIP, Repeat.NEVER, "It is the first release, which has none."
-)
-"""Returns a member's capabilities, separated by spaces."""
-VERSION_RPC = PeerRPCKind("version", ROUND_TRIP, Repeat.NEVER, "Its version is unknown.")
-"""Returns a member's server version, as text."""
-APPLIERS_RPC = PeerRPCKind("appliers", ROUND_TRIP, Repeat.NEVER, "It has not agreed to any applier.")
+CAPABILITIES_RPC = PeerRPCKind("capabilities", ROUND_TRIP, Repeat.NEVER)
+"""
+Returns a member's capabilities, separated by spaces.
+
+If refused: it is the first release, which has none.
+"""
+VERSION_RPC = PeerRPCKind("version", ROUND_TRIP, Repeat.NEVER)
+"""Returns a member's server version, as text. If refused: its version is unknown."""
+APPLIERS_RPC = PeerRPCKind("appliers", ROUND_TRIP, Repeat.NEVER)
 """
 Returns a member's configured applier plugins, as text.
 
 The response has ``REWRITES_MARKER`` only if the request does.  Earlier releases send an empty request, and
 compare the response with their own flag.
+
+If refused: it has not agreed to any applier.
 """
-SNAPSHOT_FORMATS_RPC = PeerRPCKind("snapshot-formats", BUSY_RECIPIENT, Repeat.NEVER, "It gets a bbolt file.")
-"""Returns the formats that a member accepts besides bbolt's, separated by spaces."""
+SNAPSHOT_FORMATS_RPC = PeerRPCKind("snapshot-formats", BUSY_RECIPIENT, Repeat.NEVER)
+"""
+Returns the formats that a member accepts besides bbolt's, separated by spaces.
+
+If refused: it gets a bbolt file.
+"""
 
 # The state of another member.
 
-HASH_KV_RPC = PeerRPCKind("hash-kv", HASHING, Repeat.NEVER, "The corruption check skips it.")
-"""Takes a revision and returns a ``HashKVResponse``, with the hash that release 0.2.0 computes."""
-SPACE_REPORT_RPC = PeerRPCKind(
-    "space-report", ROUND_TRIP, Repeat.NEVER, "Its size is taken from its overview."
-)
-"""Takes an age in milliseconds, and returns a ``SpaceReport``."""
-HISTORY_RPC = PeerRPCKind("history", HISTORY_NAMING, Repeat.NEVER, "It knows no name.")
-"""Returns the name, the ancestors and the first revision of a member's history, as JSON."""
-WALL_CLOCK_RPC = PeerRPCKind("time", ROUND_TRIP, Repeat.NEVER, "Its clock is not compared.")
-"""Returns Unix time in nanoseconds."""
-CURRENT_REVISION_RPC = PeerRPCKind("revision", ROUND_TRIP, Repeat.NEVER, "The revisions get no time.")
-"""Returns the leader's revision."""
-SAMPLES_RPC = PeerRPCKind("revision-samples", ROUND_TRIP, Repeat.NEVER, "The missed revisions get no time.")
-"""Takes a revision. Returns a member's time, then its samples from that revision on."""
-OVERVIEW_RPC = PeerRPCKind("overview", ROUND_TRIP, Repeat.NEVER, "It is listed without figures.")
-"""Returns a ``MemberOverview``."""
-WARNINGS_RPC = PeerRPCKind("warnings", ROUND_TRIP, Repeat.NEVER, "Its warnings are unknown.")
-"""Returns a member's warnings."""
-TOP_CLIENTS_RPC = PeerRPCKind("top", TRAFFIC_SAMPLE, Repeat.NEVER, "Its clients are not listed.")
-"""Returns a ``TopResponse``."""
+HASH_KV_RPC = PeerRPCKind("hash-kv", HASHING, Repeat.NEVER)
+"""
+Takes a revision and returns a ``HashKVResponse``, with the hash that release 0.2.0 computes.
+
+If refused: the corruption check skips it.
+"""
+SPACE_REPORT_RPC = PeerRPCKind("space-report", ROUND_TRIP, Repeat.NEVER)
+"""
+Takes an age in milliseconds, and returns a ``SpaceReport``.
+
+If refused: its size is taken from its overview.
+"""
+HISTORY_RPC = PeerRPCKind("history", HISTORY_NAMING, Repeat.NEVER)
+"""
+Returns the name, the ancestors and the first revision of a member's history, as JSON.
+
+If refused: it knows no name.
+"""
+WALL_CLOCK_RPC = PeerRPCKind("time", ROUND_TRIP, Repeat.NEVER)
+"""Returns Unix time in nanoseconds. If refused: its clock is not compared."""
+CURRENT_REVISION_RPC = PeerRPCKind("revision", ROUND_TRIP, Repeat.NEVER)
+"""Returns the leader's revision. If refused: the revisions get no time."""
+SAMPLES_RPC = PeerRPCKind("revision-samples", ROUND_TRIP, Repeat.NEVER)
+"""
+Takes a revision. Returns a member's time, then its samples from that revision on.
+
+If refused: the missed revisions get no time.
+"""
+OVERVIEW_RPC = PeerRPCKind("overview", ROUND_TRIP, Repeat.NEVER)
+"""Returns a ``MemberOverview``. If refused: it is listed without figures."""
+WARNINGS_RPC = PeerRPCKind("warnings", ROUND_TRIP, Repeat.NEVER)
+"""Returns a member's warnings. If refused: its warnings are unknown."""
+TOP_CLIENTS_RPC = PeerRPCKind("top", TRAFFIC_SAMPLE, Repeat.NEVER)
+"""Returns a ``TopResponse``. If refused: its clients are not listed."""
 
 # Notices.
 
-SHUTDOWN_NOTICE_RPC = PeerRPCKind(
-    "leaving", ROUND_TRIP, Repeat.NEVER, "It notices when the connections close."
-)
-"""Announces the sender's shutdown."""
-BACKUP_KEY_RPC = PeerRPCKind(
-    "backup-key", ANNOUNCEMENT, Repeat.NEVER, "It makes no backups, or compares no keys."
-)
-"""Announces the sender's ID, and that of the key with which it encrypts."""
+SHUTDOWN_NOTICE_RPC = PeerRPCKind("leaving", ROUND_TRIP, Repeat.NEVER)
+"""Announces the sender's shutdown. If refused: it notices when the connections close."""
+BACKUP_KEY_RPC = PeerRPCKind("backup-key", ANNOUNCEMENT, Repeat.NEVER)
+"""
+Announces the sender's ID, and that of the key with which it encrypts.
+
+If refused: it makes no backups, or compares no keys.
+"""
 
 # Only for clusters with Go etcd members.
 
-PROPOSAL_REJECTED_RPC = PeerRPCKind(
-    "proposal-rejected", ROUND_TRIP, Repeat.NEVER, "Its client times out instead."
-)
-"""Reports a dropped proposal to its origin: its request ID, then the reason."""
-QUOTA_HEADROOM_RPC = PeerRPCKind("check-headroom", ROUND_TRIP, Repeat.NEVER, "It may be promoted.")
-"""Fails with ``NotCapableError`` if the learner has nearly used its quota."""
+PROPOSAL_REJECTED_RPC = PeerRPCKind("proposal-rejected", ROUND_TRIP, Repeat.NEVER)
+"""
+Reports a dropped proposal to its origin: its request ID, then the reason.
+
+If refused: its client times out instead.
+"""
+QUOTA_HEADROOM_RPC = PeerRPCKind("check-headroom", ROUND_TRIP, Repeat.NEVER)
+"""Fails with ``NotCapableError`` if the learner has nearly used its quota. If refused: it may be promoted."""
