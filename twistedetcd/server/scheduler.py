@@ -35,9 +35,8 @@ TRIAL_SLICES_MAX = 8
 PAUSED_READS_MAX = 8  # waiting reads that keep their progress
 TURNS_PER_INSPECTION = 8  # while there is other work, inspection gets one in this many turns
 URGENT_PAUSE_SECONDS = 0.001  # not 0, because a compaction also yields to wait for a reader or a commit
-RUNNING_HASHES_MAX = (
-    16  # the member's own hashes that hold a backend read transaction; further ones open it later
-)
+RUNNING_HASHES_MAX = 16
+"""How many of the member's own hashes hold a backend read transaction. Further ones open it later."""
 
 
 @dataclass(eq=False)
@@ -188,9 +187,8 @@ class Scheduler:
         queue, trial = self._inspection_queues if is_inspection else self._read_queues
         task = _ScheduledTask(work, connection, restart, queue)
         if restart is not None:
-            self._start_waiting_tasks(
-                queue, connection
-            )  # if called from `_run_next_slice`, a free slot may be due to a waiting read
+            # If this is called from `_run_next_slice`, a free slot may be due to a waiting read.
+            self._start_waiting_tasks(queue, connection)
         if not queue.may_start(task):
             task.queue, task.queue_after_trial = trial, queue
         return self._submit_task(task)

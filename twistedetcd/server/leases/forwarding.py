@@ -221,9 +221,8 @@ class RenewalForwarder:
             else:
                 for renewal in waiters.renewals:
                     renewal.renewed(ttl)
-        rpc_queue.rpcs_in_flight -= (
-            1  # only now, so that the renewals which those responses release form one batch
-        )
+        # Only now, so that the renewals which those responses release form one batch.
+        rpc_queue.rpcs_in_flight -= 1
         self._send_queued_renewals()
 
     def _on_rpc_failure(

@@ -136,9 +136,8 @@ class RevisionTimes:
             self._revision_first_seen_ms,
             self._revision_last_seen_ms,
         )
-        if (
-            revisions and ms < last[-1] - SAMPLE_GAP_MS_MAX
-        ):  # the clock was set back, so later times are ambiguous
+        if revisions and ms < last[-1] - SAMPLE_GAP_MS_MAX:
+            # The clock was set back, so later times are ambiguous.
             self._delete_samples(slice(bisect_left(last, ms - SAMPLE_GAP_MS_MAX), None))
         if revisions and revision < revisions[-1]:  # --force-new-cluster can discard revisions
             self._delete_samples(slice(bisect_right(revisions, revision), None))

@@ -221,9 +221,8 @@ class SnapshotTransfer:
     ) -> tuple[Snapshot, IImage]:
         if self.known_damage:
             raise StoreDamagedError(self.known_damage)
-        view: IReadTransaction = await self._snapshot_lock.run(
-            self._flush_and_open_reader
-        )  # not during an installation
+        # The lock keeps the reader from opening during an installation.
+        view: IReadTransaction = await self._snapshot_lock.run(self._flush_and_open_reader)
         if on_ended is not None:
             cast(EndableView, view).on_ended.append(on_ended)
         try:

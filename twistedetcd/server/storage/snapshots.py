@@ -32,9 +32,8 @@ WAL_BYTES_PER_SNAPSHOT: Final = 64 * 1024 * 1024
 """Approximate size of the entries that triggers a raft snapshot."""
 WAL_FREE_BYTES_MIN: Final = 100_000_000
 """The disk space that the WAL may yet need: it grows by that much, and by two segments of 16 MB."""
-_NEVER_SNAPSHOT_THRESHOLD: Final = (
-    1 << 64
-)  # an unreachable threshold, while snapshots are disabled or one is in progress
+_NEVER_SNAPSHOT_THRESHOLD: Final = 1 << 64
+"""An unreachable threshold, for the time in which snapshots are disabled or one is in progress."""
 
 
 class SnapshotSource(NamedTuple):
