@@ -82,6 +82,15 @@ def confirm_with_an_earlier_round_of_heartbeats():
     return patch.object(ReadIndexQueue, "record_heartbeat_ack", as_if_current)
 
 
+def report_the_applied_index():
+    respond = reads._respond_to_read
+    return patch.object(
+        reads,
+        "_respond_to_read",
+        lambda raft, request, index: respond(raft, request, min(index, raft.log.applied)),
+    )
+
+
 def _also_skip_heartbeats(applies):
     is_confirmed = reads._is_confirmed_by_sender
     return patch.object(
@@ -128,7 +137,7 @@ def renew_without_confirming_leadership():
 
 
 class StaleRead(NamedTuple):
-    """A bug, and the smallest cluster in which it has an effect."""
+    """A bug, and the size of the cluster in which to look for it."""
 
     plant: Callable[[], AbstractContextManager]
     members: int
@@ -142,6 +151,7 @@ STALE_READS = {
     "context-after-restart": StaleRead(reuse_contexts_after_a_restart, members=5),
     "new-leader": StaleRead(serve_reads_before_a_commit_in_the_term, members=3),
     "earlier-heartbeats": StaleRead(confirm_with_an_earlier_round_of_heartbeats, members=3),
+    "applied-index": StaleRead(report_the_applied_index, members=3),
     "no-quorum": StaleRead(confirm_own_reads_without_a_quorum, members=3),
     "shortcut-among-five": StaleRead(take_the_shortcut_for_any_voter, members=5),
     "shortcut-for-learner": StaleRead(take_the_shortcut_for_a_learner, members=3),

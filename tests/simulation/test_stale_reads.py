@@ -21,6 +21,7 @@ FAULT_AND_FIRST_SEED = {
     "context-after-election": ("delay", 5),
     "new-leader": ("failover", 1),
     "earlier-heartbeats": ("failover", 1),
+    "applied-index": ("failover", 1),
     "no-quorum": ("failover", 1),
     "shortcut-among-five": ("failover", 1),
     "before-apply": ("delay", 1),
