@@ -794,8 +794,7 @@ class IChannel(Interface):
     A client's RPC channel to one cluster, either in-process or over the network to any member.
 
     It carries the protobuf messages of etcd's API.  `twistedetcd.client.client.EtcdClient` builds the
-    high-level API on it.  Use the channel directly for RPCs that the client has no method for, such as user
-    and member management.
+    high-level API on it.  Use the channel directly only for an RPC that the client has no method for.
     """
 
     def call(path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
@@ -856,7 +855,7 @@ class IEtcdClient(Interface):
     from `twistedetcd.errors` that matches the server's message.  `EtcdClient` documents the arguments.
     """
 
-    channel = Attribute("The underlying `IChannel`, for other RPCs such as auth, membership and maintenance.")
+    channel = Attribute("The underlying `IChannel`, for RPCs that the client has no method for.")
 
     def get(key: bytes, revision: int = 0, serializable: bool = False) -> Deferred[KeyValue | None]:
         """Read a key and return its ``KeyValue``, or ``None`` if the key does not exist."""

@@ -279,7 +279,7 @@ class EtcdService(MultiService):
         self._start.begin(opened, error).addBoth(self._on_start_ended, ready)
 
     def _announce_wait(self, awaited: str) -> None:
-        self._announce(self.on_waiting, awaited)
+        self._announce(self.on_waiting, str(awaited))  # The callback is public, but `AwaitedStep` is not.
 
     def _announce_reopening(self) -> None:
         self._announce(self.on_reopening)

@@ -354,15 +354,17 @@ class MemberProcess(StandaloneProcess):
         """
         from twisted.internet import reactor
 
+        from twistedetcd.startup.awaited_step import AwaitedStep
         from twistedetcd.startup.port_checks import client_address_groups, peer_address_groups
 
         previous, self._awaited = self._awaited, awaited
-        if "quiet" in (previous, awaited):
+        if AwaitedStep.QUIET_PERIOD in (previous, awaited):
             return  # It interrupts a step that has been prepared for.
-        if awaited in ("rivals", "promotion"):
+        if awaited in (AwaitedStep.RIVALS, AwaitedStep.PROMOTION):
             return  # The peer port is open, and the wait for a quorum has set the limit.
         config = self._config
-        if awaited != "lock":  # The process that holds the lock probably holds the ports too.
+        # The process that holds the lock probably holds the ports too.
+        if awaited != AwaitedStep.DIRECTORY_LOCK:
             # Client ports are opened only once there is a quorum, which may be much later.
             check_addresses_available([*client_address_groups(config), *peer_address_groups(config)])
         if self._twistd_options and not self._twistd_options["nodaemon"]:

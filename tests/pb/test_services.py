@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pb.facts import TABLE
 from twistedetcd.pb import health_pb2, rpc_pb2
-from twistedetcd.pb.services import METHODS, SERVICES, Method
+from twistedetcd.pb.services import METHODS, Method
 
 
 class MethodsTests(SynchronousTestCase):
@@ -36,6 +36,6 @@ class MethodsTests(SynchronousTestCase):
         self.assertEqual(expected, METHODS["/etcdserverpb.Maintenance/Snapshot"])
 
     def test_service_lists_its_methods_in_proto_file_order(self) -> None:
-        health = SERVICES["grpc.health.v1.Health"]
+        health = {one.name: one for one in METHODS.values() if one.service == "grpc.health.v1.Health"}
         self.assertEqual(["Check", "List", "Watch"], list(health))
         self.assertIs(health_pb2.HealthCheckRequest, health["Watch"].request)

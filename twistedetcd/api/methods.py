@@ -59,7 +59,7 @@ def methods(
         allow_membership_changes: Whether the membership may be changed.
         identity: Identifies callers; uses simple tokens by default.
         passwords: The password hasher; runs in the calling thread by default.
-        links: ServerCall interceptors, outermost first.
+        links: Call interceptors, outermost first.
         clients: The traffic counters that the client ports update.
         backups: The member's continuous backups, if it makes any.
     """

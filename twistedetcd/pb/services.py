@@ -57,11 +57,3 @@ METHODS: Mapping[str, Method] = MappingProxyType(
     }
 )
 """All gRPC methods, by request path."""
-
-SERVICES: Mapping[str, Mapping[str, Method]] = MappingProxyType(
-    {
-        service: MappingProxyType({m.name: m for m in METHODS.values() if m.service == service})
-        for service in dict.fromkeys(method.service for method in METHODS.values())
-    }
-)
-"""All gRPC methods, by full service name and then method name."""

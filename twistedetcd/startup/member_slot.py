@@ -23,6 +23,7 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.security import client_tls_options, peer_tls_options
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
 from twistedetcd.startup.port_checks import check_ports_before_bootstrap, peer_address_groups
 from twistedetcd.util.monotonic import monotonic_reactor
@@ -123,7 +124,7 @@ class MemberSlot:
         )
         self.opened = opened = MemberOpener(owner, self.resources).open(self.config, joined)
         self.config = opened.config
-        self.on_waiting("quorum")
+        self.on_waiting(AwaitedStep.QUORUM)
         return opened.assembly.start()
 
     def _open_peer_transport(self) -> IPeerTransport:

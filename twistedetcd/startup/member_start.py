@@ -27,6 +27,7 @@ from twistedetcd.member_data.wal_selection import is_first_start
 from twistedetcd.protocols.http1.client import HTTPResponse
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.in_process_clients import InProcessClients
 from twistedetcd.startup.joining import (
     create_peer_http_client,
@@ -164,11 +165,11 @@ class MemberStart:
         assert slot.opened is not None, "the member is open"
         auto_membership = slot.opened.assembly.auto_membership
         if auto_membership is not None:
-            await self._wait_for_step("rivals", auto_membership.when_free_to_serve())
+            await self._wait_for_step(AwaitedStep.RIVALS, auto_membership.when_free_to_serve())
         await slot.opened.listen_for_clients(slot.extensions.endpoints)
         if auto_membership is not None:
             # A learner refuses nearly every call.
-            await self._wait_for_step("promotion", auto_membership.promotion.when_promoted())
+            await self._wait_for_step(AwaitedStep.PROMOTION, auto_membership.promotion.when_promoted())
 
     async def _wait_for_step(self, name: str, step: Deferred[None]) -> None:
         self._awaited_step = step
@@ -205,7 +206,7 @@ class MemberStart:
         if slot.config.discovery_token:
             from twistedetcd.startup.v3_discovery import discovery_dialer, register  # see `optional_modules`
 
-            slot.on_waiting("discovery")
+            slot.on_waiting(AwaitedStep.DISCOVERY)
             dial = discovery_dialer(slot.config, slot.reactor).connect
             slot.config = await register(slot.config, dial, slot.reactor)
         http = create_peer_http_client(slot.config, slot.reactor)
@@ -226,7 +227,7 @@ class MemberStart:
         """Repeat `MemberSlot.try_open` while it finds the data locked, and return its Deferred."""
         if isinstance(opened, MemberError):
             self._log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
-            self._slot.on_waiting("lock")
+            self._slot.on_waiting(AwaitedStep.DIRECTORY_LOCK)
         while isinstance(opened, MemberError):
             await deferLater(self._slot.reactor, DATA_LOCK_POLL_SECONDS)
             opened = self._slot.try_open(joined)

@@ -20,6 +20,7 @@ from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_when_ready
 from twistedetcd.startup.auto.reopening import LastRun
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restore_environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
 from twistedetcd.startup.waiting import AutoEnvironment
@@ -88,7 +89,8 @@ async def open_unattended(
 
     def on_waiting(step: str) -> None:
         starter.on_waiting(step)
-        if config.restore_if_empty and step != "lock":  # The lock's holder probably holds the ports.
+        # The lock's holder probably holds the ports.
+        if config.restore_if_empty and step != AwaitedStep.DIRECTORY_LOCK:
             probes.open()
 
     environment = AutoEnvironment(

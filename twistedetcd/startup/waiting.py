@@ -19,6 +19,7 @@ from twistedetcd.server.auto.messages import (
     SendFunction,
 )
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restore_environment import RestoreEnvironment
 from twistedetcd.util.log_events import routine
 from twistedetcd.util.logger import Logger
@@ -47,7 +48,7 @@ class AutoEnvironment(NamedTuple):
     """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
     actions: AutomaticActions
     on_waiting: Callable[[str], None] = lambda step: None
-    """Called with ``"lock"``, ``"seeds"``, ``"backup"`` or ``"quiet"`` before the member waits for them."""
+    """Called with an `AwaitedStep` before the member waits for it."""
     backups: RestoreEnvironment | None = None
 
 
@@ -115,5 +116,5 @@ async def lock_directory(directory: DataDirectory, environment: AutoEnvironment)
         if not has_waited:
             has_waited = True
             _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
-            environment.on_waiting("lock")
+            environment.on_waiting(AwaitedStep.DIRECTORY_LOCK)
         await deferLater(environment.clock, RETRY_SECONDS)

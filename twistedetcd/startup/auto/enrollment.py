@@ -45,6 +45,7 @@ from twistedetcd.server.auto.messages import (
 from twistedetcd.server.auto.recognition import describe_foreign_seeds, is_listed, member_at
 from twistedetcd.server.auto.seeds import derive_member_id
 from twistedetcd.startup.auto.seed_client import SeedClient, describe_seeds, running_members
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restoring.automatic import AutomaticRestore
 from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch
 from twistedetcd.startup.waiting import AutoEnvironment
@@ -80,7 +81,7 @@ class Enrollment:
         """The members of a cluster with these seeds that have asked for this member's status."""
         self._has_place = False
         self._restore = (
-            AutomaticRestore(config, environment, directory, watch, "seeds")
+            AutomaticRestore(config, environment, directory, watch, AwaitedStep.SEEDS)
             if config.restore_if_empty
             else None
         )

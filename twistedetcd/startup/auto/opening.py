@@ -20,6 +20,7 @@ from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
 from twistedetcd.startup.auto.reopening import LastRun, is_proven_damage, record_damage
 from twistedetcd.startup.auto.replacement import Replacement
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restoring.automatic import restore_single_member
 from twistedetcd.startup.restoring.succession import HistoryCheck
 from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
@@ -80,7 +81,7 @@ async def open_when_ready(
                 return await open_member(None)
             except MustWait as wait:
                 if not waits.has_waited:
-                    environment.on_waiting("backup")
+                    environment.on_waiting(AwaitedStep.BACKUP)
                 await waits.wait("serve its data", wait, HISTORY_RETRY_SECONDS)
                 continue  # The operator may have moved the data aside.
             except (DataDamagedError, MemberRemovedError) as raised:

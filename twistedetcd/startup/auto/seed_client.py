@@ -29,6 +29,7 @@ from twistedetcd.server.auto.recognition import (
 )
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.start.readiness import NOT_READY_WARNING_DELAY_SECONDS
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.waiting import AutoEnvironment, WaitingResponder, WaitLog
 
 
@@ -55,7 +56,7 @@ class SeedClient:
     @asynccontextmanager
     async def listening(self, responder: WaitingResponder) -> AsyncIterator[None]:
         """Serve the peer URLs for the duration of the context."""
-        self._environment.on_waiting("seeds")
+        self._environment.on_waiting(AwaitedStep.SEEDS)
         stop = self._environment.listen(responder)
         try:
             yield

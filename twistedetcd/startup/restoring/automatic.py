@@ -22,6 +22,7 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.member_data.nearby_data import check_nearby_data
 from twistedetcd.server.auto.leader import MustWait
+from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedRestore
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
@@ -149,7 +150,7 @@ class AutomaticRestore:
     def _set_quiet_period(self, is_in_quiet_period: bool) -> None:
         if is_in_quiet_period != self._is_in_quiet_period:
             self._is_in_quiet_period = is_in_quiet_period
-            self._environment.on_waiting("quiet" if is_in_quiet_period else self._step_name)
+            self._environment.on_waiting(AwaitedStep.QUIET_PERIOD if is_in_quiet_period else self._step_name)
 
     def step(self, situation: Situation | None, membership: JoinInfo) -> bool:
         """
@@ -215,8 +216,8 @@ async def restore_single_member(
     """Restore a member that has no seeds to ask; return false if there is no backup at all."""
     check_nearby_data(config, environment.files)
     membership, waits = compute_bootstrap_join_info(config), WaitLog(environment.clock)
-    restore = AutomaticRestore(config, environment, directory, watch, "backup")
-    environment.on_waiting("backup")
+    restore = AutomaticRestore(config, environment, directory, watch, AwaitedStep.BACKUP)
+    environment.on_waiting(AwaitedStep.BACKUP)
     try:
         while True:
             try:

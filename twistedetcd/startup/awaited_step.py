@@ -1,0 +1,20 @@
+"""The steps of a start that can wait indefinitely."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class AwaitedStep(StrEnum):
+    """What a start waits for.  The values are public, as the argument of ``EtcdService.on_waiting``."""
+
+    DISCOVERY = "discovery"
+    SEEDS = "seeds"
+    BACKUP = "backup"
+    QUIET_PERIOD = "quiet"
+    """The fixed wait of an automatic restore.  It interrupts `SEEDS` or `BACKUP`, which is then repeated."""
+    DIRECTORY_LOCK = "lock"
+    QUORUM = "quorum"
+    RIVALS = "rivals"
+    """A restored or recovered member waits while another member may serve other data."""
+    PROMOTION = "promotion"
