@@ -292,19 +292,23 @@ class EtcdService(MultiService):
             self._is_announcing = False
 
     def _on_start_ended(self, failure: Failure | None, ready: OneShotSignal) -> None:
-        self._start, self._clients.is_in_outage = None, False
-        if not self._lifecycle.allows(Event.START_ENDED):
+        """Fire a start's ``ready`` signal.  The start was overtaken by a stop, succeeded, or failed."""
+        self._start = None
+        self._clients.end_outage()
+        was_stopped = not self._lifecycle.allows(Event.START_ENDED)
+        if was_stopped:
             ready.fire(Failure(StoppedError()))
             return
         self._lifecycle.advance(Event.START_ENDED)
-        if failure is None:
-            ready.fire()
-            return
+        if failure is not None:
+            self._handle_failed_start(failure)
+        ready.fire(failure)
+
+    def _handle_failed_start(self, failure: Failure) -> None:
         if self._slot.opened is None:
             self._slot.release_reactor()
         if not failure.check(StoppedError):
             self._handle_fatal_error(failure)
-        ready.fire(failure)
 
     # Failing.
 

@@ -39,11 +39,7 @@ def parse_endpoint(text: str) -> EndpointAddress:
     Raises:
         ValueError: The endpoint is malformed.
     """
-    if "@" in text:  # The text is not quoted, because it holds a password.
-        raise ValueError(
-            "an endpoint cannot contain a user or password: give HOST:PORT, and log in with "
-            "user= and password=, or with --user on the command line"
-        )
+    _reject_user_and_password(text)
     if ";" in text:
         raise ValueError(f"invalid endpoint {text!r}: separate endpoints with commas, not semicolons")
     scheme, _, address = text.strip().rpartition("://")
@@ -64,10 +60,12 @@ def parse_tcp_or_unix_endpoint(text: str) -> EndpointAddress:
     Raises:
         ValueError: The endpoint is malformed.
     """
-    scheme, separator, path = text.strip().partition("://")
-    if separator and path and scheme in UNIX_SCHEMES:
-        return EndpointAddress(scheme, path, 0)
-    return parse_endpoint(text)
+    return _parse_unix_endpoint(text) or parse_endpoint(text)
+
+
+def _parse_unix_endpoint(text: str) -> EndpointAddress | None:
+    scheme, _, path = text.strip().partition("://")
+    return EndpointAddress(scheme, path, 0) if path and scheme in UNIX_SCHEMES else None
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> list[EndpointAddress]:
@@ -89,5 +87,13 @@ def reject_credentials(endpoints: Iterable[str]) -> None:
     Call this before any other error can quote an endpoint: a comma may have split the password in two.
     """
     for text in endpoints:
-        if "@" in text:
-            parse_tcp_or_unix_endpoint(text)
+        if _parse_unix_endpoint(text) is None:  # The path of a socket may contain "@".
+            _reject_user_and_password(text)
+
+
+def _reject_user_and_password(text: str) -> None:
+    if "@" in text:  # The text is not quoted, because it holds a password.
+        raise ValueError(
+            "an endpoint cannot contain a user or password: give HOST:PORT, and log in with "
+            "user= and password=, or with --user on the command line"
+        )

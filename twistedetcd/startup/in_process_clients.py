@@ -23,7 +23,6 @@ class InProcessClients:
     Creates in-process clients, and connects them to whichever member may serve them.
 
     Attributes:
-        is_in_outage: Set from the failure of a member that reopens, until that start has ended.
         fatal_error: Why the member has stopped, if it failed.
     """
 
@@ -32,7 +31,7 @@ class InProcessClients:
         self._lifecycle = lifecycle
         self._clients: list[EtcdClient] = []
         self._shared_clients_by_user: dict[str, EtcdClient] = {}
-        self.is_in_outage = False
+        self._is_in_outage = False
         self.fatal_error: BaseException | None = None
 
     def shared_client(self, user: str) -> EtcdClient:
@@ -55,7 +54,7 @@ class InProcessClients:
 
     @property
     def _has_member(self) -> bool:
-        return self._slot.opened is not None or self.is_in_outage
+        return self._slot.opened is not None or self._is_in_outage
 
     def create(self, user: str) -> EtcdClient:
         """Return a new client to pass to `connect`.  Only this method may be called in any thread."""
@@ -66,7 +65,7 @@ class InProcessClients:
         """Connect a new client to the member, or close it if the member is not running."""
         opened, channel = self._slot.opened, client.channel
         assert isinstance(channel, InProcessChannel), "see create"
-        if opened is not None and not self.is_in_outage and not _may_have_rival(opened):
+        if opened is not None and not self._is_in_outage and not _may_have_rival(opened):
             channel.attach(*_in_process_target(opened))
             if opened.assembly.member.must_hold_clients:
                 if self._lifecycle.state is State.STARTING:
@@ -76,6 +75,14 @@ class InProcessClients:
         if self.fatal_error is not None or not self._has_member:
             channel.close(self.fatal_error)
         self._clients = [*(one for one in self._clients if not one.channel.closed), client]
+
+    def begin_outage(self) -> None:
+        """Note that the member has failed and will reopen.  New clients stay open, but are not connected."""
+        self._is_in_outage = True
+
+    def end_outage(self) -> None:
+        """Note that a start has ended, with any result."""
+        self._is_in_outage = False
 
     def attach(self) -> None:
         """Connect all clients to the member, which has started."""

@@ -128,7 +128,7 @@ class MemberStart:
         self._on_reopening()
         record_damage_for_next_start(slot.config, LocalFiles(), error)
         last_run = LastRun(error, opened.assembly.auto_membership.status())
-        self._clients.is_in_outage = True
+        self._clients.begin_outage()
 
         async def close() -> None:
             await deferLater(slot.reactor, 0)  # The component that failed is still on the stack.

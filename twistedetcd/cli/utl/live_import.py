@@ -133,7 +133,9 @@ class SourceCluster:
 
             call = connection.open(f"/etcdserverpb.{method}", on_response, metadata=self._auth_metadata)
             call.ended.addBoth(responses.put)
-            call.send(request, lasts=isinstance(request, WatchRequest))
+            # ``lasts`` keeps the request stream open.  An RPC that takes one request ends it at once.
+            is_bidirectional = isinstance(request, WatchRequest)
+            call.send(request, lasts=is_bidirectional)
             return call
 
         def iterate_response_batches(call: Call) -> Iterator[list[Any]]:
