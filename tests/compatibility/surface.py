@@ -54,6 +54,7 @@ NEVER_EXISTED = {"twistedetcd.apply.request.Context"}
 """Named in a docstring of the first release by mistake."""
 ANY_PARAMETERS = "..."
 """Recorded for an alias of an internal name, whose parameters may change."""
+GIVE_DEFAULT = "give it a default"
 SPECIAL_METHOD = re.compile(r"__(init|call|a?enter|a?exit|a?iter|a?next|await|len|contains|[gs]etitem)__")
 
 EXCEPTIONS = {
@@ -138,26 +139,35 @@ def exists(name):
     return True
 
 
+def find_incompatibilities(new, old):
+    """Yield each reason why a call that was valid for the parameters ``old`` may be invalid for ``new``."""
+    old_names, new_names = ({one.strip(":=") for one in side} for side in (old, new))
+    was_optional, is_optional = (
+        {one.strip(":=") for one in side if one.endswith("=")} for side in (old, new)
+    )
+    for name in sorted(old_names - new_names):
+        yield f"no longer takes {name}"
+    for name in sorted((was_optional & new_names) - is_optional):
+        yield f"now requires {name}: {GIVE_DEFAULT}"
+    for name in sorted(new_names - old_names - is_optional - {"*", "**"}):
+        yield f"has the new required parameter {name}: {GIVE_DEFAULT}"
+    positional = [one.rstrip("=") for one in old if one[0] not in ":*"]
+    if [one.rstrip("=") for one in new[: len(positional)]] != positional:
+        yield f"no longer begins with the positional parameters ({' '.join(positional)})"
+
+
 def accepts(new, old):
     """Return whether every call that was valid for the parameters ``old`` is valid for ``new``."""
-    positional = [one for one in old if one[0] not in ":*"]
-    optional = [one.lstrip(":") for one in new if one.endswith("=")]
-    old_names, new_names = ({one.strip(":=") for one in side} for side in (old, new))
-    return (
-        [one.rstrip("=") for one in new[: len(positional)]] == [one.rstrip("=") for one in positional]
-        and old_names <= new_names
-        and all(one.lstrip(":") in optional for one in old if one.endswith("="))
-        and all(f"{one}=" in optional for one in new_names - old_names - {"*", "**"})
-    )
+    return not any(find_incompatibilities(new, old))
 
 
 def find_breaks(lines):
-    """Return, by line, a description of each name that is missing or has incompatible parameters."""
+    """Return, by line, the problems of each name that is missing or has incompatible parameters."""
     breaks = {}
     for line in lines:
         name, *old = line.split()
         if not exists(name):
-            breaks[line] = f"{name} is missing"
+            breaks[line] = [f"{name} is missing"]
             continue
         if old == [ANY_PARAMETERS]:
             continue
@@ -165,7 +175,7 @@ def find_breaks(lines):
         new = parameters(target)
         former = getattr(target.__new__ if is_named_tuple(target) else target, "former_signature", None)
         if not (accepts(new, old) or (former and accepts(format_signature(former), old))):
-            breaks[line] = f"{name} took ({' '.join(old)}) and now takes ({' '.join(new)})"
+            breaks[line] = [f"{name} {reason}" for reason in find_incompatibilities(new, old)]
     return breaks
 
 
@@ -278,10 +288,13 @@ def main(arguments=None):
         print(f"Cannot compare with the releases: {RECORDINGS} holds no surface-*.txt.")
         return 1
     breaks = find_breaks(lines)
-    problems = [problem for line, problem in sorted(breaks.items()) if line not in EXCEPTIONS]
+    # Several releases may have recorded a name, each with other parameters.
+    problems = sorted({problem for line in breaks.keys() - EXCEPTIONS.keys() for problem in breaks[line]})
+    if not all(problem.endswith(GIVE_DEFAULT) for problem in problems):
+        problems.append("Released names must keep working: add aliases in twistedetcd/_moved.")
     problems += [f"{line} works: remove it from EXCEPTIONS" for line in EXCEPTIONS if line not in breaks]
-    if problems:
-        print(*problems, "Released names must keep working: add aliases in twistedetcd/_moved.", sep="\n")
+    for problem in problems:
+        print(problem)
     return int(bool(problems))
 
 

@@ -76,6 +76,21 @@ class SurfaceTests(SynchronousTestCase):
         self.assertEqual(1, status)
         self.assertIn("twistedetcd.testing.cluster.APPLICATION is missing", output)
 
+    def test_errors_module_lists_every_class_that_it_defines(self):
+        errors = resolve("twistedetcd.errors")
+        classes = {name for name, one in vars(errors).items() if isinstance(one, type) and name[0] != "_"}
+        defined = {name for name in classes if getattr(errors, name).__module__ == errors.__name__}
+        self.assertEqual(set(), defined - set(errors.__all__), "add these names to errors.__all__")
+
+    def test_check_names_only_a_new_required_parameter_and_advises_a_default(self):
+        name = "twistedetcd.client.txn.put"
+        self.patch(resolve("twistedetcd.client.txn"), "put", lambda key, value=b"", *, limit: None)
+        self.patch(surface, "recorded_lines", lambda: [f"{name} key", f"{name} key value="])
+        self.patch(surface, "EXCEPTIONS", {})
+        self.assertEqual(
+            (1, f"{name} has the new required parameter limit: give it a default\n"), run_check()
+        )
+
     def test_check_fails_without_recordings(self):
         self.patch(surface, "RECORDINGS", Path(self.mktemp()))
         status, output = run_check()

@@ -78,6 +78,8 @@ class KV:
     # These repeat the code of `build_unary_method` to save its cost, which every request would pay.
 
     def put(self, call: ServerCall, raw: bytes) -> None:
+        # Not every put arrives here: `InProcessChannel.put` proposes an embedded client's put itself.  So a
+        # new check belongs in an interceptor, which turns that fast path off.
         try:
             request = parse_put_request(raw)
             if call.request.terms is not None:
