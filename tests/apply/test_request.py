@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -128,12 +130,33 @@ class DecodeTests(SynchronousTestCase):
 
     @SETTINGS
     @given(data=st.binary(max_size=60))
-    def test_arbitrary_bytes_decode_or_raise_a_documented_error(self, data: bytes) -> None:
-        try:
-            request = decode(data)
-        except (DecodeError, ValueError):
-            return
-        self.assertIn(request.kind, kinds.FIELD_TAG_BY_KIND)
+    def test_arbitrary_bytes_raise_only_documented_errors(self, data: bytes) -> None:
+        with contextlib.suppress(DecodeError, ValueError):
+            decode(data)
+
+    def test_mutated_entry_decodes_to_a_known_kind_or_raises_a_documented_error(self) -> None:
+        put = PutRequest(key=b"key", value=b"value")
+        requests = {
+            kinds.PUT: put,
+            kinds.DELETE_RANGE: DeleteRangeRequest(key=b"a", range_end=b"b"),
+            kinds.TXN: TxnRequest(success=[RequestOp(request_put=put)]),
+        }
+        for kind, request in requests.items():
+            valid = RequestEncoder(MEMBER_BITS).encode(kind, request.SerializeToString())
+            mutations, decoded_kinds = list(_mutations_of(valid)), []
+            for data in mutations:
+                with contextlib.suppress(DecodeError, ValueError):
+                    decoded_kinds.append(decode(data).kind)
+            self.assertTrue(0 < len(decoded_kinds) < len(mutations), f"only one outcome for {kind}")
+            self.assertEqual(set(), set(decoded_kinds) - set(kinds.FIELD_TAG_BY_KIND))
+
+
+def _mutations_of(data: bytes) -> Iterator[bytes]:
+    """Yield the data with each byte dropped, with each byte doubled, and with each bit flipped."""
+    for position, byte in enumerate(data):
+        flipped = [[byte ^ (1 << bit)] for bit in range(8)]
+        for replacement in ([], [byte, byte], *flipped):
+            yield data[:position] + bytes(replacement) + data[position + 1 :]
 
 
 def _length(data: bytes) -> bytes:
