@@ -106,9 +106,12 @@ class CoverageTests(FilesCase):
         self.assertEqual((500, 502), (restorable.first_revision, restorable.last_revision))
 
     def test_snapshot_of_format_1_is_continued_by_the_first_segment_of_format_2(self):
-        name = SnapshotFile(1000, 500, 1).name
-        files = self.new().write(name).write(name + CHECKSUM_SUFFIX).log("p")
-        self.assertEqual(501, files.coverage.ranges[0].last_revision)
+        files, one_put = self.new(), "p"
+        # Without a digest, the name is that of format 1.
+        snapshot = SnapshotFile(last_index=files.index, revision=files.revision, time_ms=1, digest="")
+        files.write(snapshot.name).write(snapshot.name + CHECKSUM_SUFFIX)
+        files.log(one_put)
+        self.assertEqual(snapshot.revision + 1, files.coverage.ranges[0].last_revision)
 
     def test_backup_without_spans_ends_with_its_last_snapshot(self):
         files = self.new().log("p")

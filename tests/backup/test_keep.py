@@ -38,6 +38,7 @@ class KeepCase(BackupCase):
         return survey_target(replace(CONFIG, **settings), self.target).facts
 
     def outcome(self, **settings):
+        """Return the timeline that an empty member with these settings restores, or why it waits."""
         loss = Situation(target=self.facts(**settings))
         return decide(loss).reason or loss.chosen.timeline_ids[0]
 
@@ -90,9 +91,12 @@ class KeepTests(KeepCase):
         self.assertEqual(kept, {token: self.outcome(initial_cluster_token=token) for token in kept})
 
     def test_timeline_belongs_to_the_token_of_its_newest_record(self):
-        first, second = self.run_member(), self.run_empty_member()
-        self.run_member(initial_cluster_token="new")
-        self.assertEqual((first, second), (self.outcome(), self.outcome(initial_cluster_token="new")))
+        """Two histories share a token, until the member of the second restarts with a new one."""
+        unchanged_timeline = self.run_member()
+        renamed_timeline = self.run_empty_member()
+        self.run_member(initial_cluster_token="new")  # It keeps the disk, and so continues that timeline.
+        self.assertEqual(unchanged_timeline, self.outcome())
+        self.assertEqual(renamed_timeline, self.outcome(initial_cluster_token="new"))
 
     def test_choice_fails_if_the_earlier_one_cannot_be_removed(self):
         def refuse(target, name):

@@ -157,15 +157,18 @@ class EndpointTests(ChannelCase):
         del self.servers.ports[1]
 
     def test_endpoint_sync_continues_after_a_failed_member_list_request(self) -> None:
-        self.handlers[MEMBER_LIST] = failing_with(*[StoppedError()] * 999)
-        self.channel = self.open(1, sync_seconds=60.0)
+        given_member, listed_member, sync_seconds = 1, 2, 60.0
+        self.handlers[MEMBER_LIST] = lambda call, _: call.fail(StoppedError.code, StoppedError.message)
+        self.channel = self.open(given_member, sync_seconds=sync_seconds)
         self.response_of(self.call())
-        self.clock.advance(CALL_SECONDS)
-        response = MemberListResponse(members=[{"name": "b", "clientURLs": ["http://member:2"]}])
+        self.clock.advance(CALL_SECONDS)  # The first sync retries until it times out.
+        response = MemberListResponse(
+            members=[{"name": "b", "clientURLs": [f"http://member:{listed_member}"]}]
+        )
         self.handlers[MEMBER_LIST] = lambda call, _: call.reply(response.SerializeToString())
-        self.clock.advance(60.0)
+        self.clock.advance(sync_seconds)
         self.response_of(self.call())
-        self.assertEqual(2, self.called_members()[-1])
+        self.assertEqual(listed_member, self.called_members()[-1])
 
     def test_endpoint_sync_skips_learners_and_unstarted_members(self) -> None:
         """The configured endpoints are restored when no synced one is reachable."""

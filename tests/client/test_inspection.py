@@ -143,24 +143,33 @@ class RevertTests(InspectionCase):
 
     def test_revert_skips_later_writes_and_expired_leases(self):
         """This also holds when resuming.  Live leases are attached again."""
-        leases = [self.wait(self.client.lease(60)) for _ in range(3)]
-        puts = [put(key, "old", lease.id) for key, lease in zip("abc", leases, strict=True)]
-        to = self.wait(self.client.txn([], [*puts, put("d", "old"), put("e", "old")])).header.revision
+        expired = expired_before_plan, expired_after_plan = [b"expired/1", b"expired/2"]
+        conflicts = put_after_plan, deleted_after_plan = [b"written/1", b"written/2"]
+        restorable = b"live"
+        leases = {key: self.wait(self.client.lease(60)) for key in (*expired, restorable)}
+        puts = [put(key, "old", lease.id) for key, lease in leases.items()]
+        puts += [put(key, "old") for key in conflicts]
+        to = self.wait(self.client.txn([], puts)).header.revision
+
         self.wait(self.client.delete(*ALL_KEYS))
-        self.wait(self.client.put("e", "changed"))
-        self.wait(leases[0].revoke())
+        self.wait(self.client.put(deleted_after_plan, "changed"))
+        self.wait(leases[expired_before_plan].revoke())
         plan = self.wait(self.client.plan_revert(*ALL_KEYS, to=to))
-        self.wait(leases[1].revoke())
-        self.wait(self.client.put("d", "new"))
-        self.wait(self.client.delete("e"))
-        for reverted in (1, 0):
-            result = self.wait(self.client.revert(plan))
-            self.assertEqual(
-                ([b"d", b"e"], [b"a", b"b"], reverted), (result.conflicts, result.expired, result.reverted)
-            )
-            plan = self.wait(self.client.plan_revert(*ALL_KEYS, to=to, unchanged_since=plan.unchanged_since))
-        self.assertEqual({b"c": b"old", b"d": b"new"}, self.state())
-        self.assertEqual(leases[2].id, self.wait(self.client.get("c")).lease)
+        self.wait(leases[expired_after_plan].revoke())
+        self.wait(self.client.put(put_after_plan, "new"))
+        self.wait(self.client.delete(deleted_after_plan))
+
+        first = self.wait(self.client.revert(plan))
+        self.assertEqual((conflicts, expired), (first.conflicts, first.expired))
+        self.assertEqual(1, first.reverted)
+
+        plan = self.wait(self.client.plan_revert(*ALL_KEYS, to=to, unchanged_since=plan.unchanged_since))
+        resumed = self.wait(self.client.revert(plan))
+        self.assertEqual((conflicts, expired), (resumed.conflicts, resumed.expired))
+        self.assertEqual(0, resumed.reverted)
+
+        self.assertEqual({restorable: b"old", put_after_plan: b"new"}, self.state())
+        self.assertEqual(leases[restorable].id, self.wait(self.client.get(restorable)).lease)
 
     def test_revert_to_a_compacted_revision_names_the_oldest_available_one(self):
         """History then begins with the value that survived the compaction."""

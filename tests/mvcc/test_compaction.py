@@ -13,21 +13,24 @@ from twistedetcd.mvcc import index, write_buffer
 from twistedetcd.mvcc.revision import parse_record_key
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 
+RECORDS_PER_SLICE = 3
+FILLED_KEYS = (b"a", b"b", b"c", b"d", b"e")
+
 
 class CompactionCase(SynchronousTestCase):
-    """A store that compacts three records per slice."""
+    """A store that compacts `RECORDS_PER_SLICE` records at a time."""
 
     def setUp(self) -> None:
-        self.stack = Stack(compaction_batch=3)
+        self.stack = Stack(compaction_batch=RECORDS_PER_SLICE)
 
     def revisions(self) -> list[tuple[int, int, bool]]:
         """Return (main, sub, tombstone) for each stored record."""
         return [parse_record_key(key) for key in self.stack.stored()]
 
     def fill(self, rounds: int = 3) -> None:
-        """Put the keys a to e, ``rounds`` times."""
+        """Put the `FILLED_KEYS`, ``rounds`` times."""
         for number in range(rounds):
-            for key in (b"a", b"b", b"c", b"d", b"e"):
+            for key in FILLED_KEYS:
                 self.stack.store.put(key, b"%d" % number)
 
 
@@ -133,14 +136,16 @@ class SliceTests(CompactionCase):
     def test_each_compaction_slice_removes_at_most_one_batch(self) -> None:
         """The finished marker is written only after the last slice."""
         self.fill()
-        work = self.stack.store.compact(16)
-        self.assertEqual(16, self.stack.store.unfinished_compaction)
+        latest = self.stack.store.revision
+        work = self.stack.store.compact(latest)
+        self.assertEqual(latest, self.stack.store.unfinished_compaction)
         sizes = [len(self.revisions())]
         for _ in work:
             self.assertIsNone(self.stack.pending.get(META, FINISHED_COMPACTION_KEY))
             sizes.append(len(self.revisions()))
-        self.assertTrue(all(0 <= before - after <= 3 for before, after in itertools.pairwise(sizes)))
-        self.assertEqual(5, sizes[-1])
+        removed_counts = [before - after for before, after in itertools.pairwise(sizes)]
+        self.assertTrue(all(0 <= count <= RECORDS_PER_SLICE for count in removed_counts), removed_counts)
+        self.assertEqual(len(FILLED_KEYS), sizes[-1], "only the latest record of each key remains")
         self.assertIsNone(self.stack.store.unfinished_compaction)
         self.assertEqual(
             self.stack.pending.get(META, SCHEDULED_COMPACTION_KEY),

@@ -30,9 +30,10 @@ class TurnTests(Case):
         protocol.dataReceived(self.call(1))
         self.assertEqual(0, transport.writes)
         self.end_turn()
-        for stream in (3, 5):
-            protocol.dataReceived(self.call(stream))
-            self.assertEqual((stream + 1) // 2, transport.writes)
+        # That turn had one call, so the next ones get their responses without `end_turn`.
+        for call_count, stream_id in enumerate((3, 5), start=2):
+            protocol.dataReceived(self.call(stream_id))
+            self.assertEqual(call_count, transport.writes)
         self.assertEqual([], [call for call in self.clock.getDelayedCalls() if call.getTime() == 0])
 
     def test_responses_to_several_connections_are_written_at_the_end_of_the_reactor_turn(self) -> None:

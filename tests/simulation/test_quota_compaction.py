@@ -291,7 +291,10 @@ class SingleMemberTests(QuotaScenario):
         self.assertLess(self.share(), 1.02)
 
     def test_mostly_live_data_still_takes_overwrites(self):
-        for number in range(84):
+        """No compaction can reach its target, but the live data leaves space for a few more puts."""
+        live_share = 0.84
+        self.assertTrue(space_policy.TARGET_SHARE < live_share < space_policy.START_SHARE)
+        for number in range(round(live_share * PUTS_PER_QUOTA)):
             self.request_ok(self.put_request(b"live/%03d" % number))
         self.overwrite(PUTS_PER_QUOTA)
 

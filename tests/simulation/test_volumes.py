@@ -273,17 +273,19 @@ class LostIdentityTests(VolumeScenario):
         self.assertEqual((True, 0), (self.cluster.recovered(), self.counts["remove_member"]))
 
     def test_nothing_is_recorded_without_a_leader_and_the_identity_may_come_back(self):
+        """A record of damage would have the member replaced, even after its identity has returned."""
         self.form()
         machine, other = self.followers
-        path = self.directory(machine).identity_path
-        identity = read_file(machine.files, path)
-        self.crash_and_hold(other)
+        directory, restart_seconds_max = self.directory(machine), 30
+        identity = read_file(machine.files, directory.identity_path)
+        self.crash_and_hold(other)  # Once `machine` stops too, the leader has no quorum.
         self.lose_identity(machine)
-        self.run_for(30)
-        self.assertFalse(machine.files.exists(self.directory(machine).damage_path))
-        replace_file(machine.files, path, identity)
-        self.wait_until(lambda: machine.is_serving, 30)
-        self.assertEqual(0, self.counts["remove_member"])
+        self.run_for(restart_seconds_max)
+        self.assertFalse(machine.files.exists(directory.damage_path), "damage was recorded without a leader")
+
+        replace_file(machine.files, directory.identity_path, identity)
+        self.wait_until(lambda: machine.is_serving, restart_seconds_max)
+        self.assertEqual(0, self.counts["remove_member"], "the member was replaced")
 
 
 class AbandonedLearnerTests(VolumeScenario):

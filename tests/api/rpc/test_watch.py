@@ -296,20 +296,28 @@ class HeaderTests(WatchCase):
         ]
 
     def test_each_part_of_a_backlog_names_the_revision_that_it_completes(self) -> None:
+        def revision_of(write: Any, *arguments: Any) -> int:
+            write(*arguments)
+            return self.member.store.revision
+
+        # The backlog has two parts of three revisions.  Each ends with a key that is not watched.
         self.patch(mvcc_watch, "CATCH_UP_REVISIONS_MAX", 3)
-        self.txn(put(b"a"), put(b"a1"))
-        self.put(b"a")
-        self.put(b"other")
-        self.delete(b"a")
-        self.put(b"a")
-        self.put(b"other")
-        self.watcher.create(range_end=b"b", start_revision=2)
-        self.watcher.create(range_end=b"b", start_revision=3)
-        self.watcher.create(range_end=b"b", start_revision=2, filters=[WatchCreateRequest.NOPUT])
+        two_keys = revision_of(self.txn, put(b"a"), put(b"a1"))
+        overwritten = revision_of(self.put, b"a")
+        first_end = revision_of(self.put, b"other")
+        deleted = revision_of(self.delete, b"a")
+        recreated = revision_of(self.put, b"a")
+        second_end = revision_of(self.put, b"other")
+        self.watcher.create(range_end=b"b", start_revision=two_keys)
+        self.watcher.create(range_end=b"b", start_revision=overwritten)
+        self.watcher.create(range_end=b"b", start_revision=two_keys, filters=[WatchCreateRequest.NOPUT])
+
         received = self.watcher.received()
-        self.assertEqual([(7, []), (4, [2, 2, 3]), (7, [5, 6])], self.headers_and_revisions(0, received))
-        self.assertEqual([(7, []), (4, [3]), (7, [5, 6])], self.headers_and_revisions(1, received))
-        self.assertEqual([(7, []), (7, [5])], self.headers_and_revisions(2, received))
+        everything, later, deletions = (self.headers_and_revisions(one, received) for one in range(3))
+        created, second_part = (second_end, []), (second_end, [deleted, recreated])
+        self.assertEqual([created, (first_end, [two_keys, two_keys, overwritten]), second_part], everything)
+        self.assertEqual([created, (first_end, [overwritten]), second_part], later)
+        self.assertEqual([created, (second_end, [deleted])], deletions)
 
     def test_fragments_of_a_backlog_carry_the_header_of_their_whole_response(self) -> None:
         self.patch(catchup, "CATCH_UP_BATCH_BYTES_MAX", 1500)

@@ -15,7 +15,10 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.client.inspection import InspectionClient, parse_dump
 from twistedetcd.errors import CallTimeoutError, CorruptError, NoSpaceError, RequestTooLargeError
 
+DELETED_VALUES = ["x", "y", "z"]
+OTHER_VALUE = "o"
 UNDO = "undo 5 --one-per-revision --yes"
+"""Restores the `DELETED_VALUES`, which revision 5 deleted, with one transaction each."""
 
 
 class RescueTests(CtlCase):
@@ -24,8 +27,10 @@ class RescueTests(CtlCase):
         self.directory = Path(self.mktemp()).absolute() / "with space"
         self.directory.mkdir(parents=True)
         self.enterContext(contextlib.chdir(self.directory))
-        for line in ("put /a/1 x", "put /a/2 y", "put /a/3 z", "del /a/ --prefix", "put /a/other o"):
-            self.run_ok(line)
+        for number, value in enumerate(DELETED_VALUES, start=1):
+            self.run_ok(f"put /a/{number} {value}")
+        self.run_ok("del /a/ --prefix")
+        self.run_ok(f"put /a/other {OTHER_VALUE}")
         self.outcomes, self.call = [], self.process.channel.call
         self.patch(self.process.channel, "call", self.call_with_outcome)
         self.patch(revert_rescue, "RETRY_INTERVAL_SECONDS", 0.1)
@@ -69,11 +74,11 @@ class RescueTests(CtlCase):
         self.assertEqual(1, len(list(self.directory.iterdir())))
 
     def test_write_that_times_out_while_it_waits_for_space_is_retried(self):
-        self.outcomes = [None, CallTimeoutError]
+        self.outcomes = [None, CallTimeoutError]  # The first key is written, and the second times out.
         result = self.run_line(UNDO)
         self.assertEqual(0, result.status)
-        self.assertIn("Saved 2 unwritten keys", result.errors)
-        self.assertEqual(["x", "y", "z", "o"], self.values())
+        self.assertIn(f"Saved {len(DELETED_VALUES) - 1} unwritten keys", result.errors)
+        self.assertEqual([*DELETED_VALUES, OTHER_VALUE], self.values())
 
     def test_printed_command_finishes_and_spares_restored_and_unrelated_keys(self):
         self.patch(revert_rescue, "RETRY_SECONDS_MAX", 1)

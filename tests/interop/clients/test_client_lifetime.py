@@ -173,16 +173,23 @@ class FinalizerTests(ServerMixin, SynchronousTestCase):
         self.assertEqual([2, 3], sorted(revisions))
 
     def test_wake_up_pipe_stays_open_until_no_thread_can_write_to_it(self):
-        pipe = self.client._get_client_session().thread.reactor.waker  # as a thread in `wakeUp` holds it
-        link = f"/proc/self/fd/{pipe.fileno()}"
-        target = os.path.realpath(link)
+        """Otherwise a late wake-up would write to whichever file has received the descriptor's number."""
+        # A thread that is inside the reactor's `wakeUp` holds the pipe as this variable does.
+        pipe = self.client._get_client_session().thread.reactor.waker
+        descriptor = pipe.fileno()
+
+        def file_behind_descriptor():
+            return os.path.realpath(f"/proc/self/fd/{descriptor}")
+
+        pipe_file = file_behind_descriptor()
         self.client.close()
         pipe.wakeUp()
-        self.assertEqual(target, os.path.realpath(link))
+        self.assertEqual(pipe_file, file_behind_descriptor(), "the pipe was closed while it was held")
+
         del pipe
         gc.collect()
         with contextlib.suppress(FileNotFoundError):  # Another thread may briefly reuse the number.
-            self.assertNotEqual(target, os.path.realpath(link))
+            self.assertNotEqual(pipe_file, file_behind_descriptor(), "the pipe was never closed")
 
     def test_finalizer_in_a_forked_child_does_not_write_to_a_reused_descriptor(self):
         program = """
