@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 
 from benchmarks import report, rows
 from benchmarks.client import apiserver
+from benchmarks.harness.links import LinksUnavailableError, Network
 from benchmarks.harness.machine import host_info
 from benchmarks.harness.processes import BenchError
 from benchmarks.harness.programs import (
@@ -28,6 +29,7 @@ from benchmarks.harness.programs import (
 )
 from benchmarks.harness.session import FAILURES, Session
 from benchmarks.results import GO_CLIENT, Results, Row
+from benchmarks.workloads import distance
 from benchmarks.workloads.bulk import KEYS_PER_LARGE_VALUE
 from benchmarks.workloads.go_client import find_benchmark
 
@@ -130,10 +132,16 @@ def bench(options: argparse.Namespace) -> Results:
     selected = rows.select(groups, options.rows, bool(os.environ.get("BENCHMARK")))
     if not takes_flags(options.ours):
         reason = "need an --ours command without placeholders"
-        selected = _skip(selected, ("tls-", "history-", "pause-", "apiserver-", "three-"), reason)
+        prefixes: tuple[str, ...] = ("tls-", "history-", "pause-", "apiserver-", "three-", "distance-")
+        selected = _skip(selected, prefixes, reason)
     if not shutil.which(apiserver.PROGRAM):
         prefixes = ("apiserver-", "three-apiserver-", "three-managed-")
         selected = _skip(selected, prefixes, f"need {apiserver.PROGRAM} on PATH")
+    if distance.GROUP.name in selected.values():
+        try:
+            Network(1).close()
+        except LinksUnavailableError as error:
+            selected = _skip(selected, ("distance-",), f"need a network with delays, which {error}")
     if GO_CLIENT in selected.values():
         find_benchmark(os.environ)
     servers = programs(options)

@@ -10,6 +10,7 @@ from benchmarks.results import GO_CLIENT, Row
 from benchmarks.workloads import (
     apiserver,
     bulk,
+    distance,
     failover,
     go_client,
     history,
@@ -68,7 +69,7 @@ def groups(keys: int, large_keys: int) -> list[Group]:
     """Return all groups in execution order, for the given values of ``--keys`` and ``--large-keys``."""
     servers = [go_client.GROUP, *bulk.groups(keys, large_keys), watches.GROUP, failover.GROUP]
     servers += [starting.GROUP, history.group(keys), pauses.group(keys), apiserver.group(keys)]
-    servers.append(three_members.group(keys))
+    servers += [three_members.group(keys), distance.GROUP]
     return [*servers, pipelined.GROUP, pipelined.BACKEND_GROUP, python_clients.GROUP]
 
 

@@ -42,15 +42,27 @@ class LinkedServer(Server):
 
 
 def start_linked_cluster(
-    children: ChildProcesses, network: Network, programs: Sequence[Program], directory: Path
+    children: ChildProcesses,
+    network: Network,
+    programs: Sequence[Program],
+    directory: Path,
+    client_tls: bool = False,
 ) -> list[LinkedServer]:
-    """Start one of the programs on each host, and return the members once they serve. The first one leads."""
-    certificate = make_certificate(directory, [address(host) for host in network.hosts])
+    """
+    Start one of the programs on each host, and return the members once they serve. The first one leads.
+
+    With ``client_tls``, clients use mutual TLS too.
+    """
+    certificate = make_certificate(directory, ["127.0.0.1", *map(address, network.hosts)])
+    if client_tls:
+        programs = [program.with_client_auth(certificate) for program in programs]
     cluster = ",".join(f"m{host}=https://{address(host)}:{PEER_PORT}" for host in network.hosts)
     members = []
     for host, program in zip(network.hosts, programs, strict=True):
         config = MemberConfig(f"m{host}", directory / f"m{host}", CLIENT_PORT, PEER_PORT, cluster)
         config = config._replace(peer_address=address(host), peer_certificate=certificate)
+        if client_tls:
+            config = config._replace(certificate=certificate)
         members.append(LinkedServer(children, program, config, network, host))
     for member in members:
         member.peers = [peer for peer in members if peer is not member]

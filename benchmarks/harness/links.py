@@ -13,12 +13,15 @@ import fcntl
 import json
 import os
 import shutil
+import socket
 import struct
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import product
+from statistics import median
 from typing import NamedTuple
 
 from benchmarks.harness import link_carrier
@@ -27,6 +30,7 @@ from benchmarks.harness.processes import BenchError
 _SUBNET_PREFIX = "10.77.0."
 _TUN_PATH, _OWN_NAMESPACE_PATH = "/dev/net/tun", "/proc/thread-self/ns/net"
 _DEVICE = "link0"
+_PING_TIMEOUT_SECONDS = 10.0
 # From <linux/sched.h> and <linux/if_tun.h>.
 _CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
@@ -119,9 +123,38 @@ class Network:
         settings = link.round_trip_seconds / 2, link.bytes_per_second, link.is_cut
         self._call_carrier([[*pair, *settings] for pair in (*product(these, those), *product(those, these))])
 
+    def prioritize(self) -> None:
+        """
+        Let the carrier preempt other processes, or raise `PermissionError`. This suits only light traffic.
+
+        Otherwise packets wait for a free core, which lengthens the links of the server that uses more CPU.
+        """
+        os.sched_setscheduler(self._carrier.pid, os.SCHED_FIFO, os.sched_param(1))
+
     def received_bytes(self, host: int) -> int:
         """Return how much all links have carried to a host, including headers and retransmissions."""
         return sum(size for _, target, size in self._call_carrier([]) if target == host)
+
+    def measure_round_trip(self, source: int, target: int, seconds: float) -> float:
+        """Send a datagram back and forth for a while, and return the median round trip in seconds."""
+        round_trips: list[float] = []
+        with self._bind_datagram_socket(source) as near, self._bind_datagram_socket(target) as far:
+            near.connect(far.getsockname())
+            far.connect(near.getsockname())
+            end = time.perf_counter() + seconds
+            while (started := time.perf_counter()) < end or not round_trips:
+                near.send(b"x")
+                far.send(far.recv(1))
+                near.recv(1)
+                round_trips.append(time.perf_counter() - started)
+        return median(round_trips)
+
+    def _bind_datagram_socket(self, host: int) -> socket.socket:
+        with self.inside(host):
+            endpoint = socket.socket(type=socket.SOCK_DGRAM)
+        endpoint.settimeout(_PING_TIMEOUT_SECONDS)
+        endpoint.bind((address(host), 0))
+        return endpoint
 
     def _call_carrier(self, changes: list[list[float]]) -> list[list[int]]:
         assert self._carrier.stdout is not None

@@ -157,6 +157,10 @@ class Program:
         """Return the same program with more flags for its members."""
         return replace(self, argv=lambda config: [*self.argv(config), *more])
 
+    def with_client_auth(self, certificate: Certificate) -> Program:
+        """Return the same program, whose members accept only clients that present this certificate."""
+        return self.with_flags("--client-cert-auth", f"--trusted-ca-file={certificate.cert_file}")
+
 
 def etcd_program(program: str) -> Program:
     """

@@ -89,8 +89,7 @@ class Session:
             certificate = make_certificate(directory) if tls else None
             programs = programs or self.programs
             if certificate and client_auth:
-                flags = ("--client-cert-auth", f"--trusted-ca-file={certificate.cert_file}")
-                programs = [program.with_flags(*flags) for program in programs]
+                programs = [program.with_client_auth(certificate) for program in programs]
             servers = [
                 start_cluster(children, one, directory, certificate)
                 if cluster

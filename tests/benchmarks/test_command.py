@@ -7,10 +7,11 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-from twisted.trial.unittest import SynchronousTestCase
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from benchmarks import __main__ as command
 from benchmarks import report, rows
+from benchmarks.harness.links import LinksUnavailableError, Network
 from benchmarks.harness.processes import BenchError
 from benchmarks.harness.programs import OURS, Program
 from benchmarks.harness.session import Group
@@ -141,6 +142,21 @@ class RunTests(SynchronousTestCase):
     def test_rows_of_three_members_are_valid_on_real_members(self):
         require("kube-apiserver")
         self.assert_valid("three")
+
+    @if_long
+    def test_rows_of_distant_members_are_valid_on_real_members(self):
+        try:
+            Network(1).close()
+        except LinksUnavailableError as error:
+            raise SkipTest(str(error)) from error
+        self.assert_valid("distance")
+
+    def test_rows_of_distant_members_are_skipped_without_root(self):
+        self.patch(command, "host_info", lambda directory: {})
+        self.patch(command, "programs", lambda _: [])
+        self.patch(os, "geteuid", lambda: 1000)
+        self.assertEqual(0, command.main(["--rows=distance-2-leader-put"]))
+        self.assertIn("leader-put need a network with delays, which needs root", sys.stderr.getvalue())
 
     def test_rows_whose_program_is_missing_are_skipped_with_the_reason(self):
         self.patch(command, "host_info", lambda directory: {})

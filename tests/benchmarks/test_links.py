@@ -48,6 +48,10 @@ class NetworkTests(SynchronousTestCase):
         self.assertGreater(self.network.received_bytes(2), 0)
         self.assertEqual(0, self.network.received_bytes(3))
 
+    def test_round_trip_is_measured_across_the_link_in_both_directions(self):
+        self.network.measure_round_trip(1, 2, seconds=0)
+        self.assertEqual([True, True, False], [self.network.received_bytes(host) > 0 for host in (1, 2, 3)])
+
     def test_thread_returns_to_its_own_namespace_after_an_error(self):
         before = os.readlink("/proc/thread-self/ns/net")
         with self.assertRaises(KeyError), self.network.inside(1):
