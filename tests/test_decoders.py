@@ -7,6 +7,7 @@ from random import Random
 from google.protobuf.message import DecodeError
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import wire
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.txn import messages
@@ -76,6 +77,7 @@ class DecoderTests(SynchronousTestCase):
             self.assertEqual(message.SerializeToString(), kinds.encode_canonically(message.FromString(data)))
         self.assertGreater(differing, 40)
 
+    @extended
     def test_put_decoder_agrees_with_protobuf(self):
         """A put takes the fast path only in its canonical encoding."""
 
@@ -88,6 +90,7 @@ class DecoderTests(SynchronousTestCase):
         for put in self.puts():
             self.compare(put, decode, lambda message: message)
 
+    @extended
     def test_request_decoder_agrees_with_protobuf_in_either_field_order(self):
 
         def decode(data):
@@ -113,6 +116,7 @@ class DecoderTests(SynchronousTestCase):
                         parse_or_none(reference, data) == parse_or_none(decode, data), data[:160].hex()
                     )
 
+    @extended
     def test_raft_entry_decoders_agree_with_protobuf(self):
         for size, index in [
             *product(VARINT_BOUNDARY_LENGTHS, [20_000]),
@@ -163,6 +167,7 @@ class DecoderTests(SynchronousTestCase):
         for message in found:
             self.compare(message, wire.decode_message, convert, may_reject=True)
 
+    @extended
     def test_conf_change_decoder_agrees_with_protobuf(self):
         for size in VARINT_BOUNDARY_LENGTHS:
             change = random_message(self.random, raft_pb2.ConfChange)
@@ -179,6 +184,7 @@ class DecoderTests(SynchronousTestCase):
                 may_reject=True,
             )
 
+    @extended
     def test_key_value_records_encode_and_restore_as_with_protobuf(self):
 
         def restore(data):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.config import Config
 from twistedetcd.startup.optional_modules import CONDITION_BY_MODULE
 
@@ -60,6 +61,7 @@ class MemberTests(SynchronousTestCase):
         unneeded |= ours("backup.catalog cli.tcp_proxy client.dialing startup.auto.opening")
         self.assertEqual(set(), unneeded & imported_by_plain_member())
 
+    @extended
     def test_every_import_that_a_member_defers_is_a_listed_optional_module(self):
         """Otherwise a running member could load the code of a release that was installed meanwhile."""
         loaded = {name for name in imported_by_plain_member() if name.startswith("twistedetcd.")}
@@ -86,11 +88,13 @@ class MemberTests(SynchronousTestCase):
             needed = {name for name, is_needed in CONDITION_BY_MODULE.items() if is_needed(config)}
             self.assertEqual(ours(expected), needed, options)
 
+    @extended
     def test_constructing_a_member_imports_the_optional_modules_of_its_flags(self):
         program = "from twistedetcd import *; EtcdService(Config.from_options(backup_to='/backups'))"
         self.assertIn("twistedetcd.backup.service", imported_by(program))
 
 
+@extended
 class ToolTests(SynchronousTestCase):
     def test_ctl_without_tls_imports_neither_openssl_nor_the_server(self):
         line = ["get", "a", "--endpoints=unix://absent.socket:0", "--command-timeout=10ms"]
@@ -116,6 +120,7 @@ class ToolTests(SynchronousTestCase):
             self.assertEqual(set(), unneeded & loaded, line)
 
 
+@extended
 class LazyExportTests(SynchronousTestCase):
     def test_old_name_of_a_lazy_export_is_as_lazy_as_the_new_one(self):
         imported_by(

@@ -15,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 import twistedetcd
 from tests.protocols.test_writing import Socket
 from tests.protocols.tls import test_contexts
+from tests.tiers import extended
 from twistedetcd.protocols.tls import callbacks
 from twistedetcd.protocols.writing import can_write_now
 from twistedetcd.util.twisted_private import exit_signal, get_asyncio_loop, skip_io_thread_registration
@@ -57,6 +58,7 @@ def foreign_names(path):
     return {name for name in found if re.match("_[A-Za-z]", name)}
 
 
+@extended
 class ConfinementTests(SynchronousTestCase):
     def test_private_names_of_each_library_are_used_in_only_one_module(self):
         found = {str(path.relative_to(ROOT)): foreign_names(path) for path in ROOT.rglob("*.py")}

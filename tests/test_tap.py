@@ -27,6 +27,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
 from tests.logs import captured_logs
+from tests.tiers import extended
 from tests.unix_sockets import socket_path
 from twistedetcd import tap
 from twistedetcd.client.waiting import OneShotSignal
@@ -407,6 +408,7 @@ class ProcessTests(TapCase):
         process._etcd_service._ready_signal.fire()
         self.assertEqual(["collect", "freeze"], self.gc_calls[2:])
 
+    @extended
     def test_commands_and_clients_do_not_import_what_only_a_running_member_needs(self) -> None:
         for module, unneeded in (("tap", "twistedetcd.server"), ("client.client", "twistedetcd.config")):
             program = f"import sys, twistedetcd.{module}; print({unneeded!r} in sys.modules)"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.testing.server import temporary_member
 from twistedetcd.util.windows import UNSUPPORTED_MESSAGE
 
@@ -53,19 +54,23 @@ class WindowsTests(SynchronousTestCase):
     def assert_refused(self, result, prefix=""):
         self.assertEqual((1, f"{prefix}{UNSUPPORTED_MESSAGE}\n"), (result.returncode, result.stderr))
 
+    @extended
     def test_server_is_refused(self):
         self.assert_refused(self.script(SERVER))
         self.assert_refused(self.script(TWISTD, "-n", "etcd"))
 
+    @extended
     def test_other_commands_of_twistd_are_unaffected(self):
         result = self.script(TWISTD, "procmon", "--help")
         self.assertEqual((0, ""), (result.returncode, result.stderr))
         self.assertIn("An etcd v3.6-compatible server", self.script(TWISTD, "--help").stdout)
 
+    @extended
     def test_tools_refuse_the_commands_that_need_unix(self):
         self.assert_refused(self.script(CTL, "snapshot", "save", "backup.db"), "Error: ")
         self.assert_refused(self.script(UTL, "snapshot", "status", "backup.db"), "Error: ")
 
+    @extended
     def test_commands_that_need_only_the_client_are_not_refused(self):
         with temporary_member() as member:
             result = self.script(CTL, f"--endpoints={member.url}", "put", "greeting", "hello")
@@ -77,6 +82,7 @@ class WindowsTests(SynchronousTestCase):
         self.assertEqual("imported\n", result.stdout, result.stderr)
         self.assertEqual(f"ImportError: {UNSUPPORTED_MESSAGE}", result.stderr.splitlines()[-1])
 
+    @extended
     def test_fixtures_fail_only_the_tests_that_use_them(self):
         (self.directory / "test_application.py").write_text(TESTS_OF_AN_APPLICATION)
         (self.directory / "pytest.ini").touch()  # so that pytest does not find this project's settings

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import wire
 from twistedetcd.pb import raft_pb2, record_pb2, snap_pb2
 from twistedetcd.raft.types import (
@@ -65,6 +66,7 @@ class EntryTests(SynchronousTestCase):
             wire.encode_entry(Entry(term=2, index=300, data=b"key")),
         )
 
+    @extended
     @given(st.lists(entries, max_size=8))
     @property_settings
     def test_entry_batch_encodes_to_the_same_bytes_as_protobuf(self, values: list[Entry]) -> None:
@@ -107,6 +109,7 @@ class EntryTests(SynchronousTestCase):
         value = Entry(1, 2, bytes(20_000))
         self.assertEqual(protobuf_entry(value).SerializeToString(), wire.encode_entry(value))
 
+    @extended
     @given(entries)
     @property_settings
     def test_entry_round_trips_through_encoding(self, value: Entry) -> None:
@@ -150,6 +153,7 @@ class EntryTests(SynchronousTestCase):
 class SnapshotTests(SynchronousTestCase):
     """Snapshots are encoded as in raftpb."""
 
+    @extended
     @given(numbers, numbers, conf_states, st.binary(max_size=300))
     @property_settings
     def test_snapshot_encodes_like_protobuf_and_round_trips(
@@ -183,6 +187,7 @@ class SnapshotTests(SynchronousTestCase):
 class MessageTests(SynchronousTestCase):
     """Raft messages are encoded as in raftpb."""
 
+    @extended
     @given(messages)
     @property_settings
     def test_message_encodes_like_protobuf_and_round_trips(self, value: Message) -> None:
@@ -208,6 +213,7 @@ class MessageTests(SynchronousTestCase):
         self.assertEqual(message.SerializeToString(), data)
         self.assertEqual(value, wire.decode_message(data))
 
+    @extended
     @given(st.lists(st.tuples(st.sampled_from((2, 3, 4, 5, 6, 8, 10, 11, 13)), numbers), max_size=14))
     @property_settings
     def test_reordered_and_repeated_fields_decode_as_in_protobuf(self, fields: list[tuple[int, int]]) -> None:
@@ -284,6 +290,7 @@ class WALRecordTests(SynchronousTestCase):
             with self.assertRaises(ValueError):
                 wire.varint(number)
 
+    @extended
     @given(st.builds(HardState, numbers, numbers, numbers))
     @property_settings
     def test_hard_state_encodes_like_protobuf_and_round_trips(self, value: HardState) -> None:
@@ -300,6 +307,7 @@ class WALRecordTests(SynchronousTestCase):
         self.assertEqual("120d0a07080108ac02280010001800", wire.encode_snapshot(Snapshot(0, 0, state)).hex())
         self.assertEqual(record, wire.decode_snapshot_record(bytes.fromhex("1a050a0301ac02")))
 
+    @extended
     @given(st.builds(wire.SnapshotRecord, numbers, numbers, conf_states))
     @property_settings
     def test_snapshot_record_encodes_like_protobuf_and_round_trips(self, value: wire.SnapshotRecord) -> None:
@@ -315,6 +323,7 @@ class WALRecordTests(SynchronousTestCase):
         with self.assertRaises(ValueError):
             wire.encode_snapshot_record(wire.SnapshotRecord(1, 1))
 
+    @extended
     @given(numbers, numbers)
     @property_settings
     def test_wal_metadata_always_encodes_member_and_cluster_ids(self, node_id: int, cluster_id: int) -> None:

@@ -6,7 +6,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from tests.api.calls import APICase
 from tests.server.harness import Client, HeldWAL, MemberHarness
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
 from twistedetcd.cluster.roster import MemberRegistry
@@ -34,6 +34,7 @@ PADDED = b"\n\x01k\x12" + padded_varint(200) + b"v" * 200 + field(0x7A, bytes(16
 
 
 class CanonicalRequestTests(APICase):
+    @extended
     def test_unusually_encoded_requests_are_logged_in_canonical_form(self):
         random, logged, rounds = Random(1), set(), 150 if LONG else 50
         for path, method in METHODS.items():

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.address import UNIXAddress
 
 from tests.api.calls import APICase, FakeCall, FakeConnection
+from tests.tiers import extended
 from twistedetcd.api.calls import NonGRPCClient
 from twistedetcd.apply import ranges
 from twistedetcd.mvcc import scan
@@ -35,6 +36,7 @@ class LongReadTests(APICase):
         self.methods[b"/etcdserverpb.KV/Range"].unary(call, request.SerializeToString())
         return call
 
+    @extended
     def test_large_range_read_does_not_wait_behind_another_connections_queued_reads(self) -> None:
         """The waiting lists hold few transactions, and are complete although they were restarted."""
         connection, order = FakeConnection(), []

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.api.calls import FakeCall, FakeStream
 from tests.api.recording import BAD_TOKEN, SECRET, Step, format_response, steps
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.methods import methods
 from twistedetcd.api.security.identity import Identity, Tokens
 from twistedetcd.api.security.passwords import Passwords
@@ -32,6 +33,7 @@ class NoOpDefragmentation:
     stop = run
 
 
+@extended
 class RecordedAuthTests(SynchronousTestCase):
     """A fresh member for each recording."""
 

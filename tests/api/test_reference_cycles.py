@@ -10,6 +10,7 @@ from tests.apply.harness import op_put, op_range
 from tests.garbage import stop_collector, take_cycles
 from tests.interop.protocols.test_freed_on_close import CALLS as ALL_CALLS
 from tests.protocols.client import START, reset
+from tests.tiers import extended
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.services import METHODS
@@ -49,6 +50,7 @@ class ReferenceCycleTests(APICase):
                 self.assertIsNone(call(), path)
 
 
+@extended
 class InProcessCallTests(APICase):
     def setUp(self):
         super().setUp()

@@ -7,6 +7,7 @@ from tests.api.metric_samples import samples
 from tests.api.rpc.test_kv import TXN
 from tests.api.test_methods import DELETE, PUT, RANGE
 from tests.server.harness import HeldWAL, MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
@@ -15,6 +16,7 @@ from twistedetcd.util.work import SLICE_KEYS
 NAME = "etcd_server_request_duration_seconds"
 
 
+@extended
 class RequestDurationTests(APICase):
     def setUp(self) -> None:
         self.wal = HeldWAL()

@@ -6,6 +6,7 @@ import bcrypt
 
 from tests.api.calls import APICase
 from tests.server.harness import MEMBER
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.etcd_entries import NO_OP_REQUEST_KINDS
 from twistedetcd.cluster.roster import MemberRegistry
@@ -75,6 +76,7 @@ class EtcdEntryTests(APICase):
             member, version = self.member.cluster.member(MEMBER.id), self.member.cluster.version
             self.assertEqual((name, ("http://a:1",), name), (member.name, member.client_urls, version))
 
+    @extended
     def test_password_hash_is_identical_on_every_member(self):
         """A base64 hash is also decoded as Go decodes it."""
         hashes = set()
@@ -88,6 +90,7 @@ class EtcdEntryTests(APICase):
             self.assert_applied(etcd_entry(auth_user_change_password={"name": "u", "hashedPassword": text}))
             self.assertEqual(b"abc", self.member.auth.user("u").password)
 
+    @extended
     def test_simple_token_suffix_is_the_raft_index_just_before_its_authenticate_entry(self):
         """The old form of the suffix is accepted too, and a JWT login creates no session."""
         self.methods = self.running.assembly.methods

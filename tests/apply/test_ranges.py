@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness, op_put
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.responses import range_response
@@ -151,6 +151,7 @@ class FilterTests(RangeCase):
         self.assertEqual(("ad", False, 4), self.find(min_mod_revision=6, limit=2))
         self.assertEqual(("d", False, 4), self.find(min_mod_revision=7, limit=1))
 
+    @extended
     @settings(derandomize=True, deadline=None, database=None, max_examples=200 if LONG else 100)
     @given(
         limit=st.integers(-1, 5),
@@ -164,6 +165,7 @@ class FilterTests(RangeCase):
     ) -> None:
         self.assert_matches_full_sort(limit, order, target, revision, bounds)
 
+    @extended
     def test_sliced_range_matches_a_full_sort_at_any_revision(self) -> None:
         self.patch(scanning, "SLICE_KEYS", 3)
         self.patch(ranges, "KEYS_PER_SORT_SLICE", 4)

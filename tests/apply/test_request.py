@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import PlainPut, Request, RequestEncoder, decode, parse_put_request
 from twistedetcd.apply.txn import messages, requests_in
@@ -30,6 +31,7 @@ def internal_request(number: int, **field: Any) -> InternalRaftRequest:
 
 
 class EncoderTests(SynchronousTestCase):
+    @extended
     @SETTINGS
     @given(number=ids, key=st.binary(max_size=300), size=st.sampled_from([0, 1, 100, 127, 128, 20_000]))
     def test_entry_is_an_internal_raft_request_with_header_first(
@@ -47,6 +49,7 @@ class EncoderTests(SynchronousTestCase):
         expected += InternalRaftRequest(delete_range=delete).SerializeToString()
         self.assertEqual(expected, encoder.encode(kinds.DELETE_RANGE, delete.SerializeToString()))
 
+    @extended
     def test_request_ids_are_consecutive_across_varint_boundaries(self) -> None:
         for first in (1, MEMBER_BITS - 8000, 2**32 - 3):
             encoder = RequestEncoder(first)

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.apply import responses
 from twistedetcd.apply.responses import Header
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -44,6 +45,7 @@ def records(kvs: list[KeyValue]) -> list[bytes]:
     return [item.SerializeToString() for item in kvs]
 
 
+@extended
 class ResponseTests(SynchronousTestCase):
     @SETTINGS
     @given(header=headers, updates=st.lists(st.tuples(revisions, revisions), max_size=5))

@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.calls import APICase
 from tests.apply.harness import ApplierHarness, op_delete, op_put, op_range
+from tests.tiers import extended
 from twistedetcd.apply import txn
 from twistedetcd.errors import EtcdError
 from twistedetcd.mvcc.revision import record, tombstones
@@ -73,6 +74,7 @@ class ApplyTests(SynchronousTestCase):
         self.assertEqual([KeyValue(key=key).SerializeToString() for key in keys], tombstones(keys))
 
 
+@extended
 class ReadTests(APICase):
     def outcome(self, name, request):
         call = self.begin(f"/etcdserverpb.KV/{name}", request)

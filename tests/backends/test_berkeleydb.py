@@ -11,7 +11,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, BerkeleyDBFactory
 from twistedetcd.errors import BackendError
@@ -89,6 +89,7 @@ class BerkeleyDBConformanceTests(test_built_in.BerkeleyDBTests):
         self.assertTrue(dict(self.content()) == state(11))
 
 
+@extended
 class LegacyLayoutTests(BerkeleyDBConformanceTests):
     """A file with one unnamed tree, as earlier releases created it."""
 
@@ -144,6 +145,7 @@ class FilesTests(SynchronousTestCase):
         backend.close()
         self.assertEqual([], [name for name in os.listdir(self.home) if name.startswith("__db")])
 
+    @extended
     def test_old_transaction_log_files_are_deleted(self) -> None:
         self.patch(berkeleydb, "TRANSACTION_LOG_FILE_BYTES", 1 << 20)
         backend = BerkeleyDBBackend(self.directory)

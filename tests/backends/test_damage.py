@@ -14,6 +14,7 @@ import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backends.pages import LMDB_PAGE_BYTES
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb_damage import is_caused_by_damage
 from twistedetcd.backends.berkeleydb_salvage import RecordSalvager
@@ -68,11 +69,13 @@ class DamageTestsMixin:
     def test_intact_store_is_not_damaged(self):
         self.assertFalse(self.is_reported(self.content))
 
+    @extended
     def test_any_zeroed_page_is_reported_unless_it_is_free(self):
         reported = [at for at in self.offsets if self.is_reported(self.zeroed(at, self.page_bytes))]
         self.assertEqual([0, self.page_bytes], reported[:2])
         self.assertGreater(len(reported), len(self.offsets) / 2)
 
+    @extended
     def test_zeros_across_a_page_boundary_are_reported_unless_they_are_harmless(self):
         reported = [at for at in self.offsets[1:] if self.is_reported(self.zeroed(at - 512, 1024))]
         self.assertGreater(len(reported), len(self.offsets) / 2)
@@ -217,6 +220,7 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
             error = self.error_after_library_failure(content, lmdb.CorruptedError("MDB_CORRUPTED"))
             self.assertIsInstance(error, DataDamagedError)
 
+    @extended
     def test_no_file_that_lmdb_has_written_is_damaged(self):
         random = Random(3)
         with closing(self.open(self.intact)) as backend, (self.intact / self.file_name).open("rb") as file:
@@ -258,6 +262,7 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
     def read_salvaged(self, descriptor, skipped):
         return RecordSalvager(descriptor, skipped).records(berkeleydb.bucket_key_prefix(KEY))
 
+    @extended
     def test_changed_bit_is_reported_unless_it_is_unused(self):
         changed = (
             self.content[:at] + bytes([self.content[at] ^ 1]) + self.content[at + 1 :]

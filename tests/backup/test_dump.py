@@ -3,11 +3,13 @@
 from pathlib import Path
 
 from tests.backup.case import BackupCase, utl
+from tests.tiers import extended
 from twistedetcd.apply.request import DELETE_RANGE, PUT
 from twistedetcd.client.inspection import parse_dump
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 
 
+@extended
 class SnapshotDumpTests(BackupCase):
     def setUp(self):
         super().setUp()

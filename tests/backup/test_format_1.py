@@ -3,11 +3,13 @@
 import json
 
 from tests.backup.case import BackupCase, ranges, utl
+from tests.tiers import extended
 from twistedetcd.backup.names import FORMAT_MARKER_FILE, parse_segment_names, parse_snapshot_names
 from twistedetcd.files.small import replace_file
 from twistedetcd.util.checksum import crc32c
 
 
+@extended
 class Format1Tests(BackupCase):
     def setUp(self):
         super().setUp()

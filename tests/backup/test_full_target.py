@@ -6,6 +6,7 @@ from random import Random
 from tests.backup.case import BackupCase
 from tests.backup.test_restore import flip_one_bit
 from tests.backup.timelines import FilesCase
+from tests.tiers import extended
 from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.writer import LogPosition, TimelineWriter
 from twistedetcd.conventions.history import History
@@ -15,6 +16,7 @@ from twistedetcd.testing.simulated_files import SimulatedFiles
 SHORT_WINDOW = {"backup_interval_seconds": 20, "backup_keep": 2}
 
 
+@extended
 class FullTargetTests(BackupCase):
     """The abandoned timeline ``old`` takes the space that the member's next snapshots need."""
 

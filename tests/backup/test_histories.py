@@ -5,6 +5,7 @@ from random import Random
 
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.test_restore import flip_one_bit
+from tests.tiers import extended
 from twistedetcd.backup.histories import find_histories
 from twistedetcd.backup.records import HistoryRecord, write_record, write_restore_record
 from twistedetcd.files.data_directory import DataDirectory
@@ -14,6 +15,7 @@ from twistedetcd.testing.simulated_files import SimulatedFiles
 SHORT_WINDOW = {"backup_interval_seconds": 20, "backup_keep": 2}
 
 
+@extended
 class HistoryTests(BackupCase):
     def histories(self):
         return find_histories(self.target, self.fail)

@@ -11,6 +11,7 @@ from unittest.mock import patch
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.test_restore import flip_one_bit
 from tests.disk.harness import CONFIG
+from tests.tiers import extended
 from twistedetcd.backup.restore_decision import Reason, Situation, decide
 from twistedetcd.backup.survey import survey_target
 from twistedetcd.backup.targets import DirectoryTarget
@@ -43,6 +44,7 @@ class KeepCase(BackupCase):
         return decide(loss).reason or loss.chosen.timeline_ids[0]
 
 
+@extended
 class KeepTests(KeepCase):
     def test_later_choice_reverses_an_earlier_one_and_neither_deletes_a_backup(self):
         timelines, files = [self.run_member(), self.run_empty_member()], self.files("*")
@@ -137,6 +139,7 @@ class KeepTests(KeepCase):
         self.assertEqual([], self.files("kept-*"))
 
 
+@extended
 class CurrentHistoryTests(KeepCase):
     """``list``, ``restore`` and ``verify`` follow the members' rule."""
 
@@ -251,6 +254,7 @@ class CurrentHistoryTests(KeepCase):
         self.assertEqual([], find_commands(utl("backup", "list", cluster)))
 
 
+@extended
 class PruneTests(KeepCase):
     def run_expired_member(self):
         timeline = self.run_member()

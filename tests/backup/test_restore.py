@@ -11,6 +11,7 @@ from unittest.mock import patch
 from twisted.internet.defer import fail
 
 from tests.backup.case import BackupCase, ranges, utl
+from tests.tiers import extended
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.backup import segments
 from twistedetcd.backup.names import NO_PREDECESSOR, parse_segment_names
@@ -44,6 +45,7 @@ def flip_one_bit(path):
     path.write_bytes(content)
 
 
+@extended
 class RestoreTests(BackupCase):
     def test_restore_to_a_time_gives_the_member_state_at_that_time(self):
         """Requests that the member rejected stay rejected in the replay."""
@@ -329,6 +331,7 @@ class SeveralTimelinesTests(BackupCase):
         for flags in ((), ("--timeline", self.new)):
             self.assertEqual(1, self.restored_state("--to=1", *flags)[0].revision)
 
+    @extended
     def test_restore_tries_another_timeline_if_a_file_is_damaged(self):
         [directory] = self.files(self.new)
         shutil.copytree(directory, directory.with_name("0" * 16))

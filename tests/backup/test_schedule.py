@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred, fail
 
 from tests.backup.case import BackupCase
 from tests.backup.timelines import FilesCase, entry
+from tests.tiers import extended
 from twistedetcd.apply.request import LEASE_GRANT
 from twistedetcd.backup import replay, service, snapshots
 from twistedetcd.backup.catalog import find_timelines
@@ -65,6 +66,7 @@ class ScheduleTests(BackupCase):
             self.assertEqual(second // 60, self.backups.status().failures)
             self.assertEqual(second >= 60, "no quorum confirms" in self.texts())
 
+    @extended
     def test_every_time_is_restorable_around_an_election_of_under_one_and_a_half_seconds(self):
         def advance(sixteenths):
             for _ in range(sixteenths):
@@ -96,6 +98,7 @@ class ScheduleTests(BackupCase):
             self.wall_clock.advance(taken_at + age - self.wall_clock.seconds())
             self.assertRegex(self.texts(), text)
 
+    @extended
     def test_incident_counts_every_minute_while_it_is_reported(self):
         self.patch(service, "INCIDENT_REMINDER_SECONDS", 120)
         self.start()

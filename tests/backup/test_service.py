@@ -11,6 +11,7 @@ from unittest.mock import Mock, patch
 from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.backup.case import BackupCase, ranges, utl
+from tests.tiers import extended
 from twistedetcd.backup import environment, jobs, recorder, rehearsal, service, snapshots, targets, writer
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.retention import timeline_file_names
@@ -76,6 +77,7 @@ class ArchiveTests(BackupCase):
         self.assertEqual(self.member_state(), self.restored_state())
         self.assertIn("points are --to=2 and --to=22", self.failed_restore_errors("--to=9"))
 
+    @extended
     def test_crash_loop_neither_shortens_the_retention_window_nor_fills_the_target(self):
         self.patch(service, "QUEUE_BYTES_MAX", 0)
         for _ in range(7):
@@ -83,6 +85,7 @@ class ArchiveTests(BackupCase):
         self.assertEqual((1, 2), self.revision_ranges()[0])
         self.assertEqual(3, len(self.files("*.db")))
 
+    @extended
     def test_idle_member_extends_its_coverage_and_old_records_of_that_expire(self):
         self.start(backup_interval_seconds=60, backup_keep=1)
         self.advance(400)
@@ -115,6 +118,7 @@ class ArchiveTests(BackupCase):
         self.assertEqual([False, False], [row["recommended"] for row in ranges(self.source)])
         self.assertIn("histories of the timelines differ", utl("backup", "list", self.source, stderr=True))
 
+    @extended
     def test_cluster_that_is_behind_its_backup_has_a_warning_for_a_while(self):
         self.start()
         self.put(2)
@@ -139,6 +143,7 @@ class ArchiveTests(BackupCase):
         self.assertIn("has later revisions than this cluster", "".join(self.warnings))
         self.assertEqual([], list(self.backups.warnings()))
 
+    @extended
     def test_copy_of_a_member_leaves_the_timeline_and_its_writes_are_not_merged(self):
         self.start()
         self.put()
@@ -175,6 +180,7 @@ class ArchiveTests(BackupCase):
             [(one["last_revision"], one["recommended"]) for one in ranges(self.source)],
         )
 
+    @extended
     def test_copies_that_append_at_the_same_time_become_separate_timelines(self):
         self.start()
         self.put()
@@ -212,6 +218,7 @@ class ArchiveTests(BackupCase):
             self.assertEqual((True, revision), ((self.source / path).exists(), saved_revision))
         self.assertEqual(([(1, 4)], 2), (self.revision_ranges(), len(self.files("*.db"))))
 
+    @extended
     def test_backup_segments_cut_during_a_large_delete_restore_to_the_members_state(self):
         self.patch(recorder, "SEGMENT_BYTES", 1)
         self.start()
@@ -232,6 +239,7 @@ class ArchiveTests(BackupCase):
         )
         self.assertEqual((b"", b"\xa2\x3f"), (login.data, put.data[-2:]))
 
+    @extended
     def test_retention_keeps_the_newest_snapshots_and_another_timeline_within_its_window(self):
         self.start()
         self.put()
@@ -271,6 +279,7 @@ class ArchiveTests(BackupCase):
         self.assertEqual([(1, 2)], self.revision_ranges())
         self.assertEqual(before, self.restored_state("--timeline", old.parent.name))
 
+    @extended
     def test_member_whose_wal_lost_archived_entries_starts_a_new_backup_timeline(self):
         """A restore must then choose a timeline."""
         self.start()
@@ -353,6 +362,7 @@ class WarningTests(BackupCase):
             self.assertGreater(self.backups.status().failures, 0)
             self.assertEqual("", self.listed())
 
+    @extended
     def test_snapshots_that_keep_failing_warn_although_entries_are_archived(self):
         self.start(backup_interval_seconds=40)
         with patch.object(EtcdServer, "create_db_snapshot", side_effect=MemberError("no staging space")):
@@ -385,6 +395,7 @@ class TargetFailureTests(BackupCase):
         self.advance(10)
         self.assertEqual((0, [(1, 4)]), (self.backups.status().lag_seconds, self.revision_ranges()))
 
+    @extended
     def test_first_snapshot_is_no_failure_until_it_has_taken_longer_than_its_size_justifies(self):
         large_snapshot = Mock(size_bytes=200 * snapshots.SNAPSHOT_BYTES_PER_SECOND_MIN)
         self.patch(EtcdServer, "create_db_snapshot", lambda _: succeed((Mock(), large_snapshot)))
@@ -396,6 +407,7 @@ class TargetFailureTests(BackupCase):
         self.advance(40)
         self.assertEqual(1, self.backups.status().failures)
 
+    @extended
     def test_hanging_backup_target_is_reported_and_blocks_no_writes(self):
         """Entries that overflow the queue are dropped, and a new snapshot covers them."""
         self.start()
@@ -498,6 +510,7 @@ class TargetFailureTests(BackupCase):
         self.assertEqual(3, self.backups.status().failures)
         self.assertIn("check that the target is mounted", "".join(self.warnings))
 
+    @extended
     def test_lost_segment_or_snapshot_is_noticed_and_followed_by_a_new_snapshot(self):
         self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 20)
         self.start()
@@ -735,6 +748,7 @@ class SettingsTests(BackupCase):
         for location in (self.source, self.source / "below"):
             self.assertIn("not a directory", utl("backup", "list", location, succeeds=False).lower())
 
+    @extended
     def test_target_that_must_exist_is_reported_instead_of_recreated_and_is_used_once_it_returns(self):
         self.source.mkdir()
         self.target = targets.open_target(str(self.source), must_exist=True)

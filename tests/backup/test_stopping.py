@@ -113,6 +113,7 @@ class StopTests(BackupCase):
         self.successResultOf(self.disk_member.member.stop())
         self.successResultOf(self.backups.stopService())
 
+    @extended
     def test_short_runs_take_scheduled_snapshots_and_delete_expired_ones(self):
         self.start_and_stop()
         [first] = self.files("*.db")
@@ -137,6 +138,7 @@ class StopTests(BackupCase):
         self.successResultOf(Deferred.fromCoroutine(self.backups.wait_until_restorable()))
 
 
+@extended
 class ShortProgramTests(SynchronousTestCase):
     def test_program_that_stops_at_once_has_a_backup_of_its_write(self):
         self.patch(service, "FIRST_SNAPSHOT_WAIT_SECONDS", 120)  # for a busy machine

@@ -26,6 +26,7 @@ from benchmarks.harness.programs import (
     takes_flags,
 )
 from benchmarks.harness.servers import start
+from tests.tiers import extended
 from twistedetcd.protocols.http2.framing import DATA, frame
 
 
@@ -61,6 +62,7 @@ class TLSTests(SynchronousTestCase):
         self.assertIn("--listen-client-urls=https://127.0.0.1:1", argv)
         self.assertEqual([True, False], [takes_flags(argv) for argv in ("member -x", "member {port}")])
 
+    @extended
     def test_member_with_a_certificate_serves_puts_over_tls(self) -> None:
         directory = Path(self.mktemp())
         directory.mkdir()

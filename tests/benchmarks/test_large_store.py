@@ -17,7 +17,7 @@ from benchmarks.large_store.monitors import disk_bytes
 from benchmarks.large_store.run import Outcome, find_problems
 from benchmarks.large_store.steps import STEPS, Step
 from tests.descriptors import HAS_PROC
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 
 NEEDS_PROC = "needs /proc, from which the benchmarks read their measurements"
 
@@ -84,6 +84,7 @@ class RunTests(SynchronousTestCase):
         self.assertEqual(1, self.run_command("--size=1000TB"))
         self.assertIn("GB free", sys.stderr.getvalue())
 
+    @extended
     @skipUnless(HAS_PROC, NEEDS_PROC)
     def test_a_changed_value_fails_the_step(self):
         def change(cluster):
@@ -94,6 +95,7 @@ class RunTests(SynchronousTestCase):
         self.assertEqual(1, self.run_after_fill(change))
         self.assertIn("failed in compaction: the value of bench/000000000007 differs", sys.stderr.getvalue())
 
+    @extended
     @skipUnless(HAS_PROC, NEEDS_PROC)
     def test_an_interrupt_under_writes_deletes_the_data_and_reports_the_completed_steps(self):
         def interrupt(cluster):

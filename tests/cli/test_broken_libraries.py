@@ -8,6 +8,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import ENVIRONMENT, script
+from tests.tiers import extended
 
 MISSING_OBJECT = "raise ImportError('libx.so.1: cannot open shared object file')"
 # lmdb 1.7 tries to compile itself, and cffi reports the failure.
@@ -38,34 +39,42 @@ class BrokenLibraryTests(SynchronousTestCase):
     def test_server_names_the_library_the_cause_and_the_remedy(self):
         self.assertIn("libx.so.1", self.assert_reported("cryptography", MISSING_OBJECT, "twistedetcd"))
 
+    @extended
     def test_any_exception_during_the_import_counts_and_is_shortened(self):
         sentence = self.assert_reported("lmdb", FAILED_COMPILATION, "twistedetcd")
         self.assertLess(sentence.count("-flag"), 50)
 
+    @extended
     def test_twistd_reports_it(self):
         self.assert_reported("cryptography", MISSING_OBJECT, "twistd", "-n", "etcd")
 
+    @extended
     def test_ctl_reports_it(self):
         arguments = "--endpoints=unixs://absent.socket:0", "get", "key"
         self.assert_reported("cryptography", MISSING_OBJECT, "twistedetcdctl", *arguments)
 
+    @extended
     def test_utl_reports_it(self):
         self.assert_reported("lmdb", MISSING_OBJECT, "twistedetcdutl", "snapshot", "restore", __file__)
 
+    @extended
     def test_other_errors_keep_their_traceback(self):
         source = "def setproctitle(title): raise ValueError('a bug')\nsetthreadtitle = setproctitle"
         lines = self.errors("setproctitle", source, script("twistedetcd"))
         self.assertEqual(("Traceback (most recent call last):", "ValueError: a bug"), (lines[0], lines[-1]))
 
+    @extended
     def test_users_own_file_that_hides_a_library_keeps_its_traceback(self):
         lines = self.errors("lmdb", "open('absent')", script("twistedetcd"), suffix=".py")
         self.assertIn('lmdb.py", line 1', "".join(lines))
 
+    @extended
     def test_environment_without_pip_is_not_told_to_run_it(self):
         source = f"import sys; sys.modules['pip'] = None; {MISSING_OBJECT}"
         [line] = self.errors("lmdb", source, script("twistedetcd"))
         self.assertTrue(line.endswith(f"reinstall it in {sys.prefix}"), line)
 
+    @extended
     def test_embedding_program_gets_the_import_error(self):
         program = "from twistedetcd import Config, EtcdService; EtcdService(Config.from_options())"
         lines = self.errors("lmdb", MISSING_OBJECT, sys.executable, "-c", program)

@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import utl
 from tests.cli.ctl import CtlCase
+from tests.tiers import extended
 from twistedetcd.cli.tcp_proxy import parse_gateway_flags
 from twistedetcd.config import parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
@@ -31,6 +32,7 @@ class MemberTests(SynchronousTestCase):
             text = "".join(traceback.format_exception(error))
         self.assertNotIn(BODY, text.upper())
 
+    @extended
     def test_key_in_any_flag_or_environment_variable_is_neither_quoted_nor_kept(self):
         for name in FLAG_BY_NAME.keys() - {"discovery-password"}:
             for secret in SECRETS:
@@ -59,6 +61,7 @@ class MemberTests(SynchronousTestCase):
             self.assertEqual(f"/mnt/{name}", parse([f"--data-dir=/mnt/{name}"], {}, open).data_dir)
 
 
+@extended
 class LongTextTests(SynchronousTestCase):
     def test_repeated_beginnings_of_keys_are_not_searched_again_and_again(self):
         # A quadratic search of any of these takes more than ten minutes.

@@ -1,6 +1,7 @@
 """The client's methods for users, roles and maintenance."""
 
 from tests.client.test_failures import ClusterClientCase
+from tests.tiers import extended
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 
 
@@ -23,6 +24,7 @@ class AdminTests(ClusterClientCase):
         result(client.delete_user("app"))
         self.assertEqual([], result(client.users()) + result(client.roles()))
 
+    @extended
     def test_changed_password_can_disable_authentication(self):
         client, result = self.client, self.result
         result(client.add_user("root", "old"))

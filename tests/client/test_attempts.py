@@ -5,6 +5,7 @@ from itertools import count
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import errors, prefix, txn
 from twistedetcd.client.recipes.claim import COUNT_DELAY_SECONDS, Claim
 from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, ClusterMixin
@@ -46,6 +47,7 @@ class AttemptTests(ClusterMixin, SynchronousTestCase):
     def test_take_that_is_cancelled_at_any_step_counts_no_attempt(self):
         self.interrupt_at_each_step(lambda _, taking: taking.cancel(), CancelledError)
 
+    @extended
     def test_take_whose_client_closes_at_any_step_counts_no_attempt(self):
         def cancel_and_close(client, taking):
             taking.cancel()

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.channelcase import CALL_SECONDS, MEMBER_LIST, ChannelCase, failing_with, never_respond
 from tests.client.servers import Servers
+from tests.tiers import extended
 from twistedetcd.client.pool import REDIAL_INTERVAL_SECONDS
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import (
@@ -237,6 +238,7 @@ class RetryTests(ChannelCase):
         self.assertIs(Code.DEADLINE_EXCEEDED, error.code)
         self.assertRegex(str(error), "^member:[123] did not respond .* not known$")
 
+    @extended
     def test_writes_are_applied_at_most_once_under_random_faults(self) -> None:
         """A write that succeeded was applied, and one reported as unsent or rejected was not."""
         for seed in range(20):

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import Frame, data, frames, headers, message, reset, settings, window
+from tests.tiers import extended
 from twistedetcd.client.connection import PING_INTERVAL_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import Code, EmptyKeyError, EtcdError
@@ -337,6 +338,7 @@ class ProtocolErrorTests(ConnectionCase):
         self.assertEqual("", self.connection.retire_reason)
         return self.error_message(call)
 
+    @extended
     def test_http2_protocol_violation_closes_the_connection_with_a_reason(self) -> None:
         for server_data, reason in (
             (b"\xff\xff\xff" + bytes(6), "a frame of 16777215 bytes"),
@@ -407,6 +409,7 @@ class ProtocolErrorTests(ConnectionCase):
         self.assertIn("unread", self.connection.retire_reason)
 
 
+@extended
 class CorruptedDataTests(ConnectionCase):
     """Randomly corrupted data from the server."""
 

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import settings
 from tests.sockets.test_resolver import Reactor, getaddrinfo
+from tests.tiers import extended
 from twistedetcd.client import dialing
 from twistedetcd.client.addresses import parse_endpoints
 from twistedetcd.client.connection import Connection
@@ -93,6 +94,7 @@ class DialerTests(SynchronousTestCase):
         self.assertTrue(transport.disconnecting)
         return sent
 
+    @extended
     def test_tls_is_used_for_https_and_for_schemeless_endpoints_with_tls_options(self) -> None:
         for scheme, tls, is_secure in (
             ("", None, False),
@@ -106,6 +108,7 @@ class DialerTests(SynchronousTestCase):
                 (scheme, tls),
             )
 
+    @extended
     def test_tls_handshake_offers_http2_even_if_the_options_name_no_protocol(self) -> None:
         alpn_extension = b"\x00\x10\x00\x05\x00\x03\x02h2"
         for tls in (None, TLSOptions(), TLS_OPTIONS):

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.application import Application, TaskCounts
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, SimulatedCluster
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))
@@ -42,6 +42,7 @@ async def inject_faults(cluster: SimulatedCluster, random: Random) -> None:
         await deferLater(clock, random.uniform(0, 4.0))
 
 
+@extended
 class FailoverTests(SynchronousTestCase):
     """Three members that crash, freeze and are partitioned."""
 

@@ -12,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import errors, prefix
 from twistedetcd.client import connection
 from twistedetcd.client.lease import Lease
@@ -48,6 +49,7 @@ class TimeoutTests(ClusterClientCase):
             self.assertIsInstance(received, TimeoutError)
             self.assertEqual((kind.code, kind.message), (received.code, str(received)))
 
+    @extended
     def test_timeouts_of_sent_and_unsent_calls_are_builtin_timeout_errors(self):
         self.cluster.partition([CLIENT_SIDE_NAME])
         sent = self.assertRaises(TimeoutError, self.result, self.client.put("a", ""))
@@ -114,6 +116,7 @@ class LockOwnershipTests(ClusterClientCase):
                 self.leave(current if lost_ends_first else lost)
                 self.assertFalse(self.is_held())
 
+    @extended
     def test_lock_keeps_neither_an_abandoned_block_nor_a_finished_blocks_variables_alive(self):
         async def finish():
             local = Clock()
@@ -246,6 +249,7 @@ class LockTests(ClusterClientCase):
         self.result(held.acquire())
         self.assertIsNotNone(self.result(self.client.get(held.key)))
 
+    @extended
     def test_cancellation_at_any_await_leaves_no_candidate_in_the_queue(self):
         lock, election, clock = self.client.lock("q/L"), self.client.election("q/E"), self.cluster.clock
 
@@ -265,6 +269,7 @@ class LockTests(ClusterClientCase):
         self.result(working)
         self.assertGreater(events, 10)
 
+    @extended
     def test_conflicting_transactions_back_off_to_avoid_quadratic_retries(self):
         attempts = count()
 
@@ -312,6 +317,7 @@ class LeaseTests(ClusterClientCase):
 
 
 class WatchTests(ClusterClientCase):
+    @extended
     def test_watch_keeps_retrying_through_thousands_of_failures(self):
         clock, channel = Clock(), mock.Mock(closed=False)
         call = mock.Mock()
@@ -322,6 +328,7 @@ class WatchTests(ClusterClientCase):
         self.assertEqual(3001, channel.open.call_count)
         self.assertNoResult(watch.ended)
 
+    @extended
     def test_garbage_collection_ends_an_unreferenced_watch_but_not_an_awaited_one(self):
         """``each`` also accepts a coroutine function."""
         seen = []
@@ -376,6 +383,7 @@ class WatchTests(ClusterClientCase):
         self.assertEqual(b"1", self.result(watch.next()).kv.value)
 
 
+@extended
 class ClusterTests(ClusterClientCase):
     members = 3
 

@@ -5,6 +5,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.client.txn import prefix, put
 from twistedetcd.errors import CompactedError, PermissionDeniedError, UnknownTimeError
 from twistedetcd.mvcc import inspection
@@ -45,6 +46,7 @@ class InspectionCase(ClusterMixin, SynchronousTestCase):
         return self.cluster.client("ann", "secret")
 
 
+@extended
 class QueryTests(InspectionCase):
     """The queries agree with ranges and watches, across slices and pages, for a restricted user."""
 
@@ -136,6 +138,7 @@ class RevertTests(InspectionCase):
 
     flags = ("--max-txn-ops=20",)
 
+    @extended
     def test_revert_reproduces_the_state_at_any_revision(self):
         for revision in range(self.write_randomly(150), 0, -13):
             result = self.wait(self.client.revert(self.wait(self.client.plan_revert(*ALL_KEYS, to=revision))))
@@ -181,6 +184,7 @@ class RevertTests(InspectionCase):
         self.assertEqual([3, 6], [change.revision for change in self.wait(self.client.history("a"))])
 
 
+@extended
 class ClusterTests(InspectionCase):
     """Times and client counters on three members."""
 
@@ -242,6 +246,7 @@ class ClusterTests(InspectionCase):
 
 
 class PartialRevertTests(InspectionCase):
+    @extended
     def test_refused_key_raises_its_error_after_the_other_keys_are_written(self):
         for key in "abc":
             self.wait(self.client.put(key, "old"))

@@ -9,6 +9,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd import errors, prefix
 from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
@@ -173,6 +174,7 @@ class LockCallbackTests(ClusterMixin, SynchronousTestCase):
         self.result(other.acquire(timeout=1).addErrback(self.release))
         self.assertEqual(([], False), (self.keys(), held.is_released))
 
+    @extended
     def test_unhandled_failure_of_an_attempt_is_logged(self):
         self.result(self.lock.acquire())
         self.lock.acquire(timeout=1)

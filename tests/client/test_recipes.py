@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import errors, prefix, txn
 from twistedetcd.client.recipes import job_queue
 from twistedetcd.testing.cluster import ClusterMixin
@@ -165,6 +166,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual(b"a", self.result(self.client.get(key.replace(b"jobs", b"failed"))).value)
         self.assertEqual(1, self.result(self.jobs.size()))
 
+    @extended
     def test_only_a_dropped_job_that_is_still_claimed_warns(self):
         gc.collect()
         self.flushWarnings()
@@ -177,6 +179,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.assertIs(ResourceWarning, warning["category"])
         self.assertIn(repr(key), warning["message"])
 
+    @extended
     def test_polling_writes_once_and_a_reserved_place_neither_delays_a_job_nor_stays(self):
         revisions = set()
         for _ in range(5):
@@ -243,6 +246,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.cluster.advance(15)
         self.assertEqual(keys[1:], self.keys())
 
+    @extended
     def test_crowd_of_consumers_costs_few_more_raft_entries_per_job_than_one(self):
         async def consume(jobs):
             for _ in range(4):
@@ -253,6 +257,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.result(gatherResults([Deferred.fromCoroutine(consume(self.jobs)) for _ in range(50)]))
         self.assertLessEqual(self.result(self.client.status()).raftIndex - before, 6 * 200)
 
+    @extended
     def test_semaphore_waiter_reads_only_its_neighbors_and_passes_a_long_holder(self):
         semaphore, responses = self.client.semaphore("S", 2), self.record_calls(self.client, "txn")
         self.result(semaphore.acquire())
@@ -277,6 +282,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual(1, len(list(filter(None, crowd))))
         self.assertEqual(before + 3, self.result(self.client.status()).raftIndex)
 
+    @extended
     def test_overlapping_tries_get_all_free_slots(self):
         for step in range(20):
             semaphore, tries = self.client.semaphore(f"S{step}", 3), []
@@ -329,6 +335,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
             self.result(client.close())
             self.failureResultOf(take, errors.ClientClosedError)
 
+    @extended
     def test_long_queue_stays_in_order_and_is_counted_once_per_horizon(self):
         self.patch(job_queue, "HORIZON_JOBS", 10)
         keys = [self.result(self.jobs.put("")) for _ in range(30)]

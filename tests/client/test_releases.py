@@ -8,6 +8,7 @@ revocation, with no other write before it.  The asyncio and blocking clients cal
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import EtcdClient, errors, prefix
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.testing.cluster import ClusterMixin
@@ -20,6 +21,7 @@ def give_up(waiting):
     waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
 
 
+@extended
 class NetworkReleaseTests(ClusterMixin, SynchronousTestCase):
     members = 3
 
@@ -126,6 +128,7 @@ class NetworkReleaseTests(ClusterMixin, SynchronousTestCase):
         self.result(job.finish())
 
 
+@extended
 class InProcessReleaseTests(NetworkReleaseTests):
     def connect(self):
         process = self.cluster._machine_named("m1").process

@@ -3,6 +3,7 @@
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import errors, prefix
 from twistedetcd.client.watch import WATCH_PATH
 from twistedetcd.pb.kv_pb2 import Event
@@ -62,6 +63,7 @@ class RestoreTests(SynchronousTestCase):
         self.cluster.advance(10)
         self.assertEqual(({}, True), (mirror.records, mirror.is_connected))
 
+    @extended
     def test_waiters_whose_keys_were_restored_look_again(self):
         client, other = self.client, self.cluster.client()
         holders = [self.result(one.acquire()) for one in (other.lock("L"), other.semaphore("S", 1))]

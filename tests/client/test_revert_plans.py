@@ -5,6 +5,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.client.txn import delete, prefix, put
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from twistedetcd.testing.cluster import ClusterMixin
@@ -12,6 +13,7 @@ from twistedetcd.testing.cluster import ClusterMixin
 CASES = json.loads((Path(__file__).parents[1] / "vectors" / "revert_plans.json").read_text())["cases"]
 
 
+@extended
 class PlannerTests(ClusterMixin, SynchronousTestCase):
     def build_history(self, client, case):
         """Write a case's states, and return the real revisions of its revisions 4 (the target) and 5."""

@@ -7,11 +7,13 @@ from importlib import import_module
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.compatibility.surface import PUBLIC_MODULES, exists, recorded_lines
+from tests.tiers import extended
 from twistedetcd._moved import current_module_name
 from twistedetcd._moved.tables import MOVED_MODULES, RENAMES_BY_MODULE
 
 
 class MovedTests(SynchronousTestCase):
+    @extended
     def test_public_modules_and_aliases_that_a_release_shipped_still_resolve(self):
         """Other internal modules may move without an alias."""
         names = {line.removeprefix("twistedetcd.") for line in recorded_lines() if " " not in line}

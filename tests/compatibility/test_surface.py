@@ -15,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.compatibility import surface
 from tests.compatibility.surface import accepts, recorded_lines, resolve
+from tests.tiers import extended
 
 DOCS = Path(__file__).parents[2] / "docs"
 PLUGIN_INTERFACES = """
@@ -52,6 +53,7 @@ def run_check():
 
 
 class SurfaceTests(SynchronousTestCase):
+    @extended
     def test_public_names_of_earlier_releases_still_exist_with_compatible_signatures(self):
         self.assertGreater(len(recorded_lines()), 3000)
         self.assertEqual((0, ""), run_check())
@@ -63,11 +65,13 @@ class SurfaceTests(SynchronousTestCase):
             {one.name for one in surface.RECORDINGS.glob("surface-*")},
         )
 
+    @extended
     def test_every_public_module_lists_its_names(self):
         for name in surface.PUBLIC_MODULES.split():
             module = resolve(f"twistedetcd.{name}")
             self.assertEqual([], [one for one in module.__all__ if not hasattr(module, one)], name)
 
+    @extended
     def test_check_fails_when_a_released_name_is_deleted(self):
         module = resolve("twistedetcd.testing.cluster")
         self.addCleanup(setattr, module, "APPLICATION", module.APPLICATION)
@@ -97,6 +101,7 @@ class SurfaceTests(SynchronousTestCase):
         self.assertEqual(1, status)
         self.assertIn("Cannot compare", output)
 
+    @extended
     def test_check_fails_on_an_exception_that_is_not_needed(self):
         self.patch(surface, "EXCEPTIONS", {**surface.EXCEPTIONS, "twistedetcd.Config": "no reason"})
         status, output = run_check()

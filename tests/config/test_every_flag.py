@@ -13,6 +13,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
+from tests.tiers import extended
 from twistedetcd.config import FILE_KEYS, Config, env_var_name, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
 from twistedetcd.config.kinds import BOOL_TYPE, LIST_TYPE, PATH_TYPE, STRING_TYPE, URLS_TYPE
@@ -153,6 +154,7 @@ class EveryFlagTests(SynchronousTestCase):
         in_file = names <= {flag.name for flag in FILE_KEYS.values()}
         return [parse_as_flags, parse_as_environment, *([parse_as_file] if in_file else [])]
 
+    @extended
     def test_every_flag_has_the_same_effect_from_command_line_environment_and_file(self) -> None:
         for flag in self.flags:
             others = REQUIRED_FLAGS.get(flag.name, {})
@@ -183,6 +185,7 @@ class EveryFlagTests(SynchronousTestCase):
         self.assertEqual(parse_as_flags({}), parse_as_flags(dict.fromkeys(unset.split(), "")))
         self.assertEqual(parse_as_flags({}), parse(["--config-file=f"], {}, lambda path: "log-outputs: []"))
 
+    @extended
     def test_any_error_for_an_unusual_flag_value_is_one_line_that_names_the_flag(self) -> None:
         special = {flag.name for flag in FLAGS_WITHOUT_CONFIG_FIELD}
         for flag in FLAG_BY_NAME.values():
@@ -210,6 +213,7 @@ class EveryFlagTests(SynchronousTestCase):
         with open(path, encoding="utf-8") as page:
             self.assertEqual(flags_markdown(), page.read())
 
+    @extended
     def test_make_flags_prints_the_flags_page(self) -> None:
         makefile = Path(twistedetcd.__file__).parents[1] / "Makefile"
         [program] = re.findall(r"python -c '(.*)' > docs/flags.md", makefile.read_text())

@@ -20,7 +20,7 @@ from tests.member_data.test_etcd_conversion import (
     ignore,
     utl,
 )
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
@@ -101,6 +101,7 @@ class StartupTests(PowerLossCase):
 
         self.check(first_start, after_restart)
 
+    @extended
     def test_new_member_restarts_and_keeps_its_first_writes(self):
         self.check_first_start("lmdb")
 
@@ -108,6 +109,7 @@ class StartupTests(PowerLossCase):
         self.check_first_start("plugin", f"--wal-dir={self.root / 'volume/wal'}")
 
 
+@extended
 class ConversionTests(PowerLossCase):
     def check_from_etcd(self, backend):
         original = self.db.read_bytes()
@@ -159,6 +161,7 @@ class ConversionTests(PowerLossCase):
         self.check_between_backends("plugin", "lmdb")
 
 
+@extended
 class DefragmentationTests(PowerLossCase):
     def check_defragmentation(self, backend):
         def defragment_and_write():
@@ -192,6 +195,7 @@ class DefragmentationTests(PowerLossCase):
         self.check(partial(defragment, str(self.data)), lambda is_finished: self.start())
 
 
+@extended
 class ReceivedStoreTests(PowerLossCase):
     """A member starts from its old store or, once its WAL records the snapshot, from the received one."""
 
@@ -278,6 +282,7 @@ class ReceivedStoreTests(PowerLossCase):
         self.check_switch("plugin")
 
 
+@extended
 class NewMemberTests(PowerLossCase):
     """A restore or import is complete, or the server refuses to start and the command can be repeated."""
 
@@ -331,6 +336,7 @@ class NewMemberTests(PowerLossCase):
         self.check_command(("import", self.data), self.root / "wal", check_member)
 
 
+@extended
 class RevisionBumpTests(PowerLossCase):
     def test_bump_follows_the_whole_log_and_precedes_the_new_history_and_can_be_repeated(self):
         self.start()

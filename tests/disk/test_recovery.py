@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.disk.harness import CONFIG, DiskMember, RecordingClient
 from tests.logs import captured_logs
 from tests.server.harness import Client
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, MemberError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
@@ -199,6 +199,7 @@ class RestartTests(DiskCase):
         self.crash()
         self.start()
 
+    @extended
     def test_restart_syncs_directories_that_a_killed_process_left_unsynced(self) -> None:
         for step in range(12):
             self.setUp()
@@ -248,6 +249,7 @@ class RestartTests(DiskCase):
         self.crash()
         self.start()
 
+    @extended
     def test_startup_makes_an_unsynced_copy_of_the_data_directory_durable(self) -> None:
         for snapshot_count in (50, 1000):
             self.setUp()
@@ -347,6 +349,7 @@ class StartupErrorTests(DiskCase):
         self.put(self.start())
 
 
+@extended
 class BadDiskTests(DiskCase):
     """A disk error stops the member with a one-line reason, and loses no acknowledged write."""
 
@@ -405,6 +408,7 @@ class BadDiskTests(DiskCase):
 class KnownFailureTests(DiskCase):
     """Failures that have occurred in real systems."""
 
+    @extended
     def test_crash_at_any_step_of_a_snapshot_loses_no_acknowledged_put(self) -> None:
         for step in range(60):
             probabilities = (0.0, 0.5, 1.0)
@@ -448,6 +452,7 @@ class KnownFailureTests(DiskCase):
         self.crash()
         self.assertEqual(before, self.start().disk.snapshot.index)
 
+    @extended
     def test_stopping_during_a_purge_leaves_a_usable_wal(self) -> None:
         for pieces in range(12):
             self.setUp()
@@ -536,6 +541,7 @@ class DurabilityCheckingClient(Client):
 class AcknowledgementTests(DiskCase):
     """A write is durable before it is acknowledged."""
 
+    @extended
     def test_entry_is_durable_when_its_response_is_sent(self) -> None:
         for in_thread in (False, True):
             self.setUp()

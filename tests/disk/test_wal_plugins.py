@@ -13,7 +13,7 @@ from zope.interface import implementer
 from tests.disk.test_power_loss import PowerLossCase
 from tests.examples import install_plugins
 from tests.member_data.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, utl
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 from twistedetcd.backup.restore_advice import describe_manual_restore
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir
@@ -73,6 +73,7 @@ class PluginCase(PowerLossCase):
         return find_wal(LOCAL_FILES, str(self.wal))
 
 
+@extended
 class PowerLossTests(PluginCase):
     def check_conversion(self, old, new):
         self.convert(old)
@@ -128,6 +129,7 @@ class SQLiteTests(PluginCase):
             for index, term in snapshots:
                 raise_deferred_failure(disk.wal.save_snapshot(index, term, SNAPSHOT.conf_state))
 
+    @extended
     def test_conversion_keeps_entries_and_snapshot_records_in_both_directions(self):
         self.save([Entry(3, index, bytes(400_000)) for index in range(8, 15)], [(10, 3)])
         before = read_wal(str(self.wal), 0)

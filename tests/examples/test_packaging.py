@@ -31,6 +31,7 @@ LOOKUP_PATTERN = re.compile(
 class IndexTests(SynchronousTestCase):
     """The project does not own its name on PyPI, so pip would install whatever a stranger publishes there."""
 
+    @extended
     def test_no_instruction_requirement_or_message_has_the_bare_name(self):
         paths = [*ROOT.iterdir(), *(path for name in DIRECTORIES for path in (ROOT / name).rglob("*"))]
         found = [

@@ -8,6 +8,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
+from tests.tiers import extended
 from twistedetcd.errors import MemberError
 from twistedetcd.files import data_directory
 from twistedetcd.files.data_directory import DataDirectory
@@ -33,6 +34,7 @@ def has_member_path(source):
 
 
 class OwnershipTests(SynchronousTestCase):
+    @extended
     def test_only_the_data_directory_module_builds_paths_to_the_member_directory(self):
         modules = Path(twistedetcd.__file__).parent.rglob("*.py")
         candidates = [path for path in modules if re.search("[\"'/]member[\"'/.]", path.read_text())]

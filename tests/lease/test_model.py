@@ -13,7 +13,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import LeaseExistError, LeaseNotFoundError
 from twistedetcd.lease.lessor import Lessor
@@ -186,6 +186,7 @@ class LessorMachine(RuleBasedStateMachine):
             )
 
 
+@extended
 class ModelTests(SynchronousTestCase):
     def test_lessor_matches_the_model_under_random_operations(self) -> None:
         run_state_machine_as_test(

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.manual import DOCS
+from tests.tiers import extended
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest
@@ -60,6 +61,7 @@ class FailureTests(SynchronousTestCase):
         self.check("Machine frozen", "In flight", client.put(b"a", b"5"))
         self.cluster.heal()
 
+    @extended
     def test_leader_crash_fails_forwarded_writes_with_the_documented_error(self) -> None:
         self.start_cluster(3)
         clients = [self.cluster.client() for _ in range(8)]

@@ -10,9 +10,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 
 
+@extended
 class FirstBackendTests(SynchronousTestCase):
     def setUp(self):
         page = (ROOT / "docs/plugins.md").read_text()

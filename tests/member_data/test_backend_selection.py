@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.examples import install_plugins
 from tests.syncs import syncing_with
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.config.plugins import select_plugin
@@ -289,6 +290,7 @@ class ReadOnlyTests(SynchronousTestCase):
         self.assertEqual(self.name != "lmdb", copy.called)
 
 
+@extended
 class ReadOnlyBerkeleyDBTests(ReadOnlyTests):
     """The same for a backend that writes whenever it opens a store."""
 

@@ -21,7 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from tests.syncs import syncing_with
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
@@ -421,6 +421,7 @@ class VoterTests(ConversionCase):
         self.assertTrue(is_lmdb_file(str(self.db)))
 
 
+@extended
 class StoreFileTests(ConversionCase):
     """The file ``member/snap/db`` of a converted directory."""
 
@@ -466,6 +467,7 @@ class StoreFileTests(ConversionCase):
 class ToEtcdTests(ConversionCase):
     """``convert --to=etcd``."""
 
+    @extended
     def test_entry_that_would_crash_etcd_blocks_conversion_until_applied_and_snapshotted(self):
         """It is refused while unapplied, and hidden once applied."""
         for kind, raw in (("appliers_set", b""), ("put", b"\x0a\x01k\x10\x01")):
@@ -551,6 +553,7 @@ class ToEtcdTests(ConversionCase):
         self.start()
 
 
+@extended
 class InterruptionTests(ConversionCase):
     """Whichever step is interrupted, the next start succeeds with all data."""
 

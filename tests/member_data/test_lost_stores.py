@@ -8,6 +8,7 @@ from twisted.internet.defer import inlineCallbacks
 
 from tests.cli.utl.support import UtlCase
 from tests.service.support import ServiceCase, put
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberError
@@ -59,6 +60,7 @@ class LostStoreTestsMixin:
 
         return roll_back
 
+    @extended
     @inlineCallbacks
     def test_missing_store_is_not_created_again_and_may_come_back(self):
         revision = yield self.write()
@@ -88,6 +90,7 @@ class LostStoreTestsMixin:
             self.assertRaises(DataDamagedError, self.started, f"--backend={self.backend}")
             self.assertEqual(content, self.file.read_bytes())
 
+    @extended
     @inlineCallbacks
     def test_store_rolled_back_behind_the_snapshot_is_damage(self):
         yield self.write()
@@ -145,6 +148,7 @@ class LMDBTests(LostStoreTestsMixin, ServiceCase):
         shutil.rmtree(self.snap)
         self.assertEqual(revision, (yield self.write(count=0)))
 
+    @extended
     @inlineCallbacks
     def test_wrong_wal_directory_is_not_damage(self):
         """It may hold another member's WAL, or a stale copy of the one that is in the default place."""
@@ -203,6 +207,7 @@ class BerkeleyDBTests(LostStoreTestsMixin, ServiceCase):
     file_name = f"store-1/{berkeleydb.BERKELEYDB_FILE_NAME}"
 
 
+@extended
 class TopLevelBerkeleyDBTests(BerkeleyDBTests):
     """The layout of releases before 0.6.0."""
 

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from tests.service.support import ServiceCase, config_of, no_file, reactor
+from tests.tiers import extended
 from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
@@ -49,6 +50,7 @@ class NearbyDataTests(ServiceCase):
         [warning] = self.warnings(events)
         self.assertIn(child, warning)
 
+    @extended
     def test_serve_warns_a_program_that_has_configured_no_logging(self):
         child = self.create_member("data")
         options = {"data_dir": str(self.top), "peer_transport": "none"}

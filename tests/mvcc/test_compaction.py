@@ -8,6 +8,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.stores import Stack, run, write_random_history
+from tests.tiers import extended
 from twistedetcd.errors import BackendError, CompactedError, FutureRevisionError
 from twistedetcd.mvcc import index, write_buffer
 from twistedetcd.mvcc.revision import parse_record_key
@@ -233,6 +234,7 @@ class OrderTests(CompactionCase):
                 removed += sorted(before.keys() - self.stack.stored().keys() - set(removed))
             self.assertEqual(list(before)[:-5], removed)
 
+    @extended
     def test_crash_after_any_slice_of_interleaved_compactions_changes_no_read(self) -> None:
         for seed in range(8):
             self.patch(index, "OBSOLETE_RECORDS_MAX", 12 if seed % 2 else 1000)

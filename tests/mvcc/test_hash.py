@@ -9,6 +9,7 @@ from crc32c import crc32c
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.stores import Stack, run, write_random_history
+from tests.tiers import extended
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import hash as hashing_module
 from twistedetcd.mvcc.hash import KeyValueHash
@@ -61,6 +62,7 @@ class GoldenTests(SynchronousTestCase):
         self.check(AT_HALF, half=True)
 
 
+@extended
 class CompactedStoreTests(SynchronousTestCase):
     def test_hash_equals_that_from_a_search_for_every_record_at_each_stage_of_a_compaction(self) -> None:
         for seed in range(20):
@@ -219,6 +221,7 @@ class HashTests(SynchronousTestCase):
         run(second)
         self.assertIsNone(self.stack.store.unfinished_compaction)
 
+    @extended
     def test_abandoned_hash_does_not_block_compaction(self) -> None:
         self.fill()
         self.patch(hashing_module, "SLICE_KEYS", 5)

@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import index as index_module
 from twistedetcd.mvcc import index_loader
@@ -190,6 +191,7 @@ class HistoryTests(SynchronousTestCase):
         self.assertEqual(record_key(7, 0), self.index.get_at_revision(b"k", 7))
         self.assertIsNone(self.index.get_at_revision(b"k", 8))
 
+    @extended
     def test_compaction_yields_even_when_nothing_is_removed(self) -> None:
         index = KeyIndex()
         for main in range(2):
@@ -226,6 +228,7 @@ class HistoryTests(SynchronousTestCase):
         self.assertEqual([*self.all[2:], record_key(6, 0)], sorted(compact(index, 7)))
 
 
+@extended
 class RecentRevisionTests(SynchronousTestCase):
     """Pages and counts at recent revisions."""
 
@@ -274,6 +277,7 @@ class RecentRevisionTests(SynchronousTestCase):
         self.assertGreater(pages, 1000)
 
 
+@extended
 class OverwrittenKeyCacheTests(SynchronousTestCase):
     def test_index_matches_a_model_across_cache_clears_deletes_and_compactions(self) -> None:
         self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_MAX", 4)
@@ -358,6 +362,7 @@ class RestoreTests(SynchronousTestCase):
         }
         return keys, lease_of, index.history_bytes
 
+    @extended
     def test_restore_matches_the_general_path_and_rejects_the_same_wrong_sizes(self) -> None:
         random, rejected = Random(4), 0
         for number in range(120):
@@ -396,6 +401,7 @@ class RestoreTests(SynchronousTestCase):
             self.assertRaises(BackendError, IndexLoader(KeyIndex()).load, [(name, stored), (damaged, stored)])
 
 
+@extended
 class CostTests(SynchronousTestCase):
     WRITES = 200_000
 

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.model import in_range
+from tests.tiers import extended
 from twistedetcd.mvcc.intervals import IntervalTree, _IntervalNode
 
 keys = st.binary(min_size=1, max_size=2)
@@ -28,6 +29,7 @@ def assert_balanced(node: _IntervalNode[int] | None) -> int:
 class IntervalTreeTests(SynchronousTestCase):
     """The tree against a dictionary."""
 
+    @extended
     @settings(derandomize=True, deadline=None, max_examples=60)
     @given(st.lists(st.tuples(ranges, st.booleans()), max_size=60), st.lists(keys, max_size=10))
     def test_tree_finds_exactly_the_ranges_containing_a_key(

@@ -21,7 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.model import Model, Record
 from tests.mvcc.stores import Stack, run
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import CompactedError, EtcdError, FutureRevisionError
 from twistedetcd.interfaces import IBackend
@@ -315,6 +315,7 @@ def check(machine: type[StoreMachine], examples: int, steps: int) -> None:
     )
 
 
+@extended
 class ModelTests(SynchronousTestCase):
     """
     Reads, counts and hashes match the model at every readable revision, through commits, crashes, restarts

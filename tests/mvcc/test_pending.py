@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IOverlay
@@ -90,6 +91,7 @@ class OverlayTests(WriteBufferCase):
                 ]
                 self.assertEqual(expected, list(self.pending.range(BUCKET, start, end)), (start, end))
 
+    @extended
     @settings(derandomize=True, deadline=None, database=None, max_examples=150)
     @given(steps=writes, start=st.sampled_from(NAMES), end=st.one_of(st.none(), st.sampled_from(NAMES)))
     def test_buffer_reads_like_a_dict_under_any_order_of_seals_and_commits(
@@ -327,6 +329,7 @@ class ChunkTests(WriteBufferCase):
         found, complete = self.pending.history(record_key(1), record_key(12), 100, 2)
         self.assertEqual((list(self.model(1, 2).items()), False), (found, complete))
 
+    @extended
     def test_pinned_view_is_unaffected_by_later_writes_until_closed(self) -> None:
         self.put(*range(1, 6))
         self.flush()

@@ -6,6 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.mvcc.revision import main_revision_of, parse_record_key, record, record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.varint import varint
@@ -20,6 +21,7 @@ class RecordKeyTests(SynchronousTestCase):
     def test_record_key_is_big_endian_main_and_sub_revision_joined_by_an_underscore(self) -> None:
         self.assertEqual(b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03", record_key(0x102, 3))
 
+    @extended
     @SETTINGS
     @given(a=st.tuples(INT64, INT64), b=st.tuples(INT64, INT64), is_tombstone=st.booleans())
     def test_record_keys_sort_in_revision_order_and_round_trip(
@@ -49,6 +51,7 @@ class RecordKeyTests(SynchronousTestCase):
 class RecordTests(SynchronousTestCase):
     """Hand-encoded records."""
 
+    @extended
     @SETTINGS
     @given(
         key=st.binary(min_size=1, max_size=300),

@@ -9,6 +9,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.stores import Stack, run
+from tests.tiers import extended
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import scan as scanning
 from twistedetcd.mvcc import write_buffer as overlay
@@ -96,6 +97,7 @@ class ScanTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(scanning, "SLICE_KEYS", 2)
 
+    @extended
     def test_scan_is_unaffected_by_concurrent_writes_and_compactions(self) -> None:
         slices = 0
         for seed in range(SEEDS):

@@ -4,6 +4,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -44,18 +45,21 @@ class RecordSizeTests(SynchronousTestCase):
             if sizes.bytes_freed_at(revision):
                 self.assertLessEqual(sizes.revision_that_frees(sizes.bytes_freed_at(revision)), revision)
 
+    @extended
     def test_a_small_store_is_measured_exactly(self):
         for seed in range(20):
             self.setUp()
             self.change_keys(Random(seed), 100)
             self.assert_predicts_compactions(range(2, self.store.revision + 1), 0)
 
+    @extended
     def test_equally_long_histories_do_not_bias_the_sample(self):
         for _ in range(5):
             for number in range(6000):
                 self.store.put(b"%d" % number, bytes(100))
         self.assert_predicts_compactions(range(3000, 30_000, 6000), 0.02)
 
+    @extended
     def test_a_few_large_values_are_found_among_many_small_ones(self):
         for number in range(20_000):
             self.store.put(b"small/%d" % (number % 5000), b"")

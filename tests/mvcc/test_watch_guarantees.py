@@ -16,7 +16,7 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 
 from tests.mvcc.model import Model, Record, in_range
 from tests.mvcc.watch_harness import Receiver, WatchedStack, parse_events
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.mvcc import catchup, txn, watch
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.mvcc.watch import Watches
@@ -439,6 +439,7 @@ class MutationTests(GuaranteesCase):
             except FailTest as problem:
                 yield str(problem)
 
+    @extended
     def test_checker_detects_every_injected_watch_bug(self) -> None:
         for faulty in (
             Dropping,

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,
     PROTOCOL_VERSION,
@@ -25,6 +26,7 @@ IDS = st.integers(1, 2**64 - 1)
 class FrameTests(SynchronousTestCase):
     """Encoding and incremental parsing of frames."""
 
+    @extended
     @given(st.lists(st.tuples(st.sampled_from(FrameKind), st.binary(max_size=300))), st.data())
     def test_frames_are_parsed_however_the_bytes_are_split(
         self, sent: list[tuple[FrameKind, bytes]], data: st.DataObject
@@ -75,6 +77,7 @@ class FrameTests(SynchronousTestCase):
 class HelloTests(SynchronousTestCase):
     """The handshake message."""
 
+    @extended
     @given(IDS, IDS, IDS, st.sampled_from(Lane), st.text(max_size=20))
     def test_hello_survives_a_round_trip(
         self, cluster: int, sender: int, to: int, lane: Lane, server: str

@@ -5,6 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.garbage import stop_collector, take_cycles
 from tests.peers.rafthttp_support import make_transport
+from tests.tiers import extended
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
@@ -13,6 +14,7 @@ from twistedetcd.testing.receiver import RecordingReceiver
 ONE, TWO, CLUSTER = 1, 2, 9
 
 
+@extended
 class NativeTests(SynchronousTestCase):
     transport_name = "tcp"
 
@@ -61,9 +63,11 @@ class NativeTests(SynchronousTestCase):
         self.assert_no_cycles_after(10.0)
 
 
+@extended
 class RaftHTTPTests(NativeTests):
     transport_name = "rafthttp"
 
 
+@extended
 class AutoTests(NativeTests):
     transport_name = "auto"

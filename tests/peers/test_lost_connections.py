@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.error import ConnectionLost
 
 from tests.peers.port_support import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, RemoteEnd
+from tests.tiers import extended
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.peers.native.connection import PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.connection_log import RECOVERED_AFTER_SECONDS
@@ -76,6 +77,7 @@ class ActiveTests(LostConnectionsCase):
             self.start_peer().stop()
             self.clock.advance(1.0)
 
+    @extended
     def test_peer_that_keeps_failing_at_once_is_logged_rarely_but_always_counted(self) -> None:
         self.restart_peer(2)
         self.take_log_counts()

@@ -4,6 +4,7 @@ from twisted.internet.protocol import Factory, Protocol
 
 from tests.peers.port_support import CLUSTER, OTHER, OURS, THEIRS, PeerPortCase
 from tests.peers.rafthttp_support import make_transport
+from tests.tiers import extended
 from twistedetcd.peers import proxies
 from twistedetcd.testing.receiver import RecordingReceiver
 
@@ -75,6 +76,7 @@ class ProxiedPeerTests(PeerPortCase):
         self.clock.advance(LONG_ENOUGH_SECONDS)
         self.assertEqual([THEIRS], self.transport.proxied_peer_ids)
 
+    @extended
     def test_peer_is_reported_after_half_a_minute_and_the_protocol_is_not_switched(self):
         for patch in self.shortened:
             patch.restore()

@@ -14,6 +14,7 @@ from tests.protocols.client import (
     reset,
 )
 from tests.protocols.grpc.grpccase import STREAM, WAIT, Case
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import calls
 from twistedetcd.protocols.grpc import server as grpc
@@ -78,6 +79,7 @@ class LimitTests(Case):
 
     steps = st.sampled_from(["open", "message", "large", "half", "end", "reset", "reply", "fail", "expire"])
 
+    @extended
     @given(st.lists(st.tuples(steps, st.integers(0, 3)), max_size=25), st.booleans())
     @settings(max_examples=200, deadline=None)
     def test_in_flight_call_count_is_correct_for_any_sequence_of_events(

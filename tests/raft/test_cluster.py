@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, storage_with
+from tests.tiers import extended
 from twistedetcd.raft.errors import LocalMessageError, PeerNotFoundError, ProposalDroppedError
 from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE
 from twistedetcd.raft.storage import MemoryStorage
@@ -125,6 +126,7 @@ class Cluster:
 class SafetyTests(SynchronousTestCase):
     """Raft's safety properties (raft paper, figure 3)."""
 
+    @extended
     @settings(max_examples=25, deadline=None, derandomize=True)
     @given(st.integers(0, 2**32))
     def test_cluster_stays_safe_under_random_faults_and_converges(self, seed: int) -> None:

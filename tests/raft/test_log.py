@@ -6,6 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.raft.errors import InvariantError, LogCompactedError, LogUnavailableError
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.raft.storage import MemoryStorage
@@ -85,6 +86,7 @@ class UnstableTests(SynchronousTestCase):
         tail.stable_snapshot_to(9)
         self.assertIsNone(tail.snapshot)
 
+    @extended
     @settings(max_examples=200, deadline=None)
     @given(st.data())
     def test_log_matches_model_under_any_interleaving_of_appends_and_saves(self, data: st.DataObject) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.stale_reads import take_the_shortcut_for_a_learner
+from tests.tiers import extended
 from twistedetcd.raft import acknowledged, election, leader, reads, replication, roles, state
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.raft.node import RawNode
@@ -133,6 +134,7 @@ class MutationTests(SynchronousTestCase):
         self.patch(SyncMember, "sync", lambda member: None)
         self.assert_caught()
 
+    @extended
     def test_simulator_detects_voting_without_comparing_logs(self) -> None:
         self.patch(RaftLog, "is_up_to_date", lambda log, term, index: True)
         self.assert_caught()
@@ -189,6 +191,7 @@ class MutationTests(SynchronousTestCase):
         self.patch(roles, "MESSAGE_HANDLERS_BY_ROLE", {**roles.MESSAGE_HANDLERS_BY_ROLE, Role.LEADER: table})
         self.assert_caught()
 
+    @extended
     def test_simulator_detects_any_follower_confirming_its_own_read(self) -> None:
         self.patch(reads, "_is_confirmed_by_sender", lambda raft, request: request.sender != NO_MEMBER)
         self.assert_caught()

@@ -9,7 +9,7 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.testing.raftsim.__main__ import main
 from twistedetcd.testing.raftsim.rules import Invariant
@@ -35,18 +35,23 @@ class SeedTests(SynchronousTestCase):
     def test_no_invariant_is_violated_in_seed_shard_1(self) -> None:
         self.check_shard(0)
 
+    @extended
     def test_no_invariant_is_violated_in_seed_shard_2(self) -> None:
         self.check_shard(1)
 
+    @extended
     def test_no_invariant_is_violated_in_seed_shard_3(self) -> None:
         self.check_shard(2)
 
+    @extended
     def test_no_invariant_is_violated_in_seed_shard_4(self) -> None:
         self.check_shard(3)
 
+    @extended
     def test_no_invariant_is_violated_in_seed_shard_5(self) -> None:
         self.check_shard(4)
 
+    @extended
     def test_no_invariant_is_violated_in_seed_shard_6(self) -> None:
         self.check_shard(5)
 
@@ -62,6 +67,7 @@ class SeedTests(SynchronousTestCase):
 class ReplayTests(SynchronousTestCase):
     """A seed is all that is needed to see a failure again."""
 
+    @extended
     def test_same_seed_produces_an_identical_transcript(self) -> None:
         for seed in (1, 6):  # One with synchronous and one with asynchronous writes.
             first, second = run(seed, 300, transcript=True), run(seed, 300, transcript=True)
@@ -72,6 +78,7 @@ class ReplayTests(SynchronousTestCase):
     def test_recording_a_transcript_does_not_change_the_run(self) -> None:
         self.assertEqual(run(3, 300).coverage, run(3, 300, transcript=True).coverage)
 
+    @extended
     def test_failure_reports_seed_step_invariant_and_replay_command(self) -> None:
         self.patch(RaftLog, "is_up_to_date", lambda log, term, index: True)
         out = io.StringIO()

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, single_leader, storage_with
+from tests.tiers import extended
 from twistedetcd.raft.errors import InvariantError, ProposalDroppedError
 from twistedetcd.raft.types import (
     NO_MEMBER,
@@ -272,6 +273,7 @@ class RestartTests(SynchronousTestCase):
         storage = storage_with((1,), [], HardState(3, 1, 9))
         self.assertRaises(InvariantError, Member, storage=storage)
 
+    @extended
     @settings(max_examples=60, deadline=None)
     @given(
         st.lists(st.tuples(st.integers(1, 4), st.sampled_from(["go", "crash", "crash unsaved"])), max_size=12)

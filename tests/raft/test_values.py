@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import no_jitter
+from tests.tiers import extended
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.confchange import ConfChanger, restore
 from twistedetcd.raft.config import Config
@@ -45,6 +46,7 @@ class SizeTests(SynchronousTestCase):
         self.assertEqual(6 + 2 + 1, encoded_entry_size(Entry(1, 1, b"x")))
         self.assertEqual(3 + 1 + 2 + 3 + 3 + 200, encoded_entry_size(Entry(300, 20000, b"x" * 200, 1)))
 
+    @extended
     @settings(deadline=None)
     @given(
         st.integers(120, 130),
@@ -67,6 +69,7 @@ class SizeTests(SynchronousTestCase):
 class QuorumTests(SynchronousTestCase):
     """A quorum is a majority of both the incoming and the outgoing voters (dissertation, 4.3)."""
 
+    @extended
     @given(st.sets(ids), st.sets(ids), st.dictionaries(ids, st.integers(0, 9)))
     def test_joint_commit_index_is_the_highest_held_by_both_majorities(
         self, voters: set[int], outgoing: set[int], acknowledged: dict[int, int]
@@ -87,6 +90,7 @@ class QuorumTests(SynchronousTestCase):
                 index, min(majority_acked_index(sorted(half), acknowledged) for half in (voters, outgoing))
             )
 
+    @extended
     @given(st.sets(ids), st.sets(ids), st.dictionaries(ids, st.booleans()))
     def test_joint_vote_is_decided_only_when_missing_votes_cannot_change_it(
         self, voters: set[int], outgoing: set[int], votes: dict[int, bool]
@@ -151,6 +155,7 @@ singles = st.builds(ConfChangeSingle, st.sampled_from([0, 1, 2, 3]), st.integers
 class ConfChangeTests(SynchronousTestCase):
     """Consecutive configurations overlap in every quorum (dissertation, 4.1 and 4.3)."""
 
+    @extended
     @given(st.lists(st.tuples(st.integers(0, 2), st.lists(singles, max_size=4).map(tuple)), max_size=8))
     def test_quorums_of_consecutive_configurations_always_overlap(
         self, proposals: list[tuple[int, tuple[ConfChangeSingle, ...]]]
@@ -182,6 +187,7 @@ class ConfChangeTests(SynchronousTestCase):
         state = ConfState((1, 10), (3,), (1, 4), (4,), True)
         self.assertEqual("voters=(1 a)&&(1 4) learners=(3) learners_next=(4) autoleave", describe(state))
 
+    @extended
     @given(
         st.builds(
             ConfChange, st.integers(0, 2**64 - 1), st.integers(0, 3), st.integers(0, 2**64 - 1), st.binary()
@@ -191,6 +197,7 @@ class ConfChangeTests(SynchronousTestCase):
         kind, data = encode_conf_change(change)
         self.assertEqual(change, decode_conf_change(Entry(1, 1, data, kind)))
 
+    @extended
     @given(st.builds(ConfChangeV2, st.integers(0, 2), st.lists(singles).map(tuple), st.binary()))
     def test_conf_change_v2_round_trips_through_encoding(self, change: ConfChangeV2) -> None:
         kind, data = encode_conf_change(change)

@@ -16,7 +16,7 @@ from tests.server.harness import (
     MemberHarness,
     RecordingBackend,
 )
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import Code, EtcdError, NoLeaderError, TimeoutError
@@ -188,6 +188,7 @@ class ExpiryTests(LeaseCase):
         self.running.wal.release_all()
         self.assertEqual([1], self.lease_ids())
 
+    @extended
     def test_number_of_leases_expired_per_poll_is_limited(self) -> None:
         self.running.pump(EXPIRY_POLL_SECONDS / 2)  # so that no poll is due just as the leases expire
         for lease_id in range(1, 3 * EXPIRED_LEASES_PER_POLL_MAX + 1):
@@ -262,6 +263,7 @@ class ExpiryTests(LeaseCase):
         self.running.pump(EXPIRY_SLACK_SECONDS)
         self.assertEqual([1], self.lease_ids())
 
+    @extended
     def test_demoted_leader_neither_expires_nor_renews_leases(self) -> None:
         self.grant(1, 5)
         self.patch(leases_module, "REVOKES_IN_FLIGHT_MAX", 0)  # no revoke is proposed
@@ -297,6 +299,7 @@ class ExpiryTests(LeaseCase):
         self.assertEqual((6, 5), self.leases.time_to_live(1))
 
 
+@extended
 class SlowApplyRenewalTests(LeaseCase):
     """Renewals while an entry takes many reactor turns to apply."""
 
@@ -375,6 +378,7 @@ class SlowApplyRenewalTests(LeaseCase):
         self.assertEqual({(True, 4 * SLICE_KEYS, 4 * SLICE_KEYS), (False, 0, 0)}, outcomes)
 
 
+@extended
 class CheckpointTests(LeaseCase):
     """Checkpoints preserve the remaining TTL of long leases across a restart."""
 
@@ -438,6 +442,7 @@ class CheckpointTests(LeaseCase):
         self.assertEqual([], self.lease_ids())
 
 
+@extended
 class CrashTests(LeaseCase):
     """Leases honor every acknowledged TTL, however often the member crashes."""
 
@@ -508,6 +513,7 @@ class CrashTests(LeaseCase):
                 self.assertFalse(self.has_key(key), f"{label}: {key!r} outlived lease {lease_id}")
 
 
+@extended
 class CrashWithCheckpointsTests(CrashTests):
     """The same scenarios with frequent lease checkpoints."""
 

@@ -9,6 +9,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import HeldWAL, MemberHarness, RecordingBackend
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, EtcdError, MemberError, StoppedError
 from twistedetcd.interfaces import Batch
@@ -85,6 +86,7 @@ class CrashTests(SynchronousTestCase):
             running.pump(0.03)
         return running
 
+    @extended
     def test_replay_from_any_committed_batch_restores_the_same_state(self) -> None:
         before = self.run_workload()
         before.pump(0.5)

@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.errors import StoppedError
 from twistedetcd.interfaces import Work
 from twistedetcd.server.scheduler import (
@@ -149,6 +150,7 @@ class FairnessTests(SynchronousTestCase):
             self.slices.run(self.work(1000), "hashes")
         self.assertLessEqual(self.turns_until(self.slices.run(self.work(4))), 6 * 5)
 
+    @extended
     def test_random_reads_and_cancellations_leave_no_read_open(self) -> None:
         for seed in range(20):
             random, reads = Random(seed), []

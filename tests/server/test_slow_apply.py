@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from tests.server.harness import TIMEOUT_SECONDS, Client, MemberHarness
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Member
 from twistedetcd.errors import Code, TooManyRequestsError
@@ -69,6 +70,7 @@ class SlowApplyCase(SynchronousTestCase):
         return running
 
 
+@extended
 class DeleteTests(SlowApplyCase):
     """A delete of thousands of keys."""
 
@@ -245,6 +247,7 @@ class DeleteTests(SlowApplyCase):
         self.assertEqual((9,), raft.status().configuration.learners)
 
 
+@extended
 class TransactionTests(SlowApplyCase):
     """Transactions that compare or change thousands of keys."""
 

@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
 from tests.server.warning_texts import UNKNOWN, WORDS_MAX, find_arguments, find_literals, is_brief
+from tests.tiers import extended
 
 PACKAGE = Path(twistedetcd.__file__).parent
 WRITER_BY_FORWARDER = {
@@ -28,6 +29,7 @@ def read_arguments(function_name, keyword):
 
 
 class BrevityTests(SynchronousTestCase):
+    @extended
     def test_every_warning_in_the_source_is_brief(self):
         found = read_arguments("MemberWarning", "message")
         self.assertEqual(set(WRITER_BY_FORWARDER), {name for name, text in found if text == UNKNOWN})

@@ -7,6 +7,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.server.space.quota_warning import quota_warnings
 from twistedetcd.server.space.usage import QuotaUsage
 from twistedetcd.server.warning_list import (
@@ -32,6 +33,7 @@ class WarningListTests(SynchronousTestCase):
             self.clock.pump([POLL_SECONDS] * round(seconds / POLL_SECONDS))
         return [(event["etcd_message"], event["warning_kind"], event["detail"]) for event in events]
 
+    @extended
     def test_warning_is_logged_when_it_appears_then_daily_and_when_it_clears(self):
         self.conditions = [MemberWarning(WarningKind.DISK, "9 MB {free}")]
         self.assertEqual([("warning raised", "disk", "9 MB {free}")], self.logged_within(POLL_SECONDS))

@@ -10,6 +10,7 @@ from twisted.internet.defer import inlineCallbacks
 from tests.service.support import (
     ServiceCase,
 )
+from tests.tiers import extended
 from twistedetcd.errors import (
     NoLeaderError,
     PermissionDeniedError,
@@ -25,6 +26,7 @@ from twistedetcd.pb.rpc_pb2 import (
 class ClientTests(ServiceCase):
     """The client of an application that embeds a member."""
 
+    @extended
     @inlineCallbacks
     def test_in_process_client_has_its_users_permissions_without_a_password(self) -> Any:
         etcd = yield self.started()

@@ -15,6 +15,7 @@ from tests.service.support import (
     propose,
     put,
 )
+from tests.tiers import extended
 from twistedetcd.errors import (
     MemberError,
     StoppedError,
@@ -37,6 +38,7 @@ class DefragmentationTests(ServiceCase):
             name for name in os.listdir(os.path.join(self.directory, "member", "snap")) if "snap" not in name
         )
 
+    @extended
     @inlineCallbacks
     def test_defragmentation_shrinks_the_store_and_keeps_concurrent_writes(self) -> Any:
         etcd = yield self.started()
@@ -63,6 +65,7 @@ class DefragmentationTests(ServiceCase):
             self.assertEqual(hashed, again)
         self.assertEqual(3, etcd.member.store.count(b"a", b"z"))
 
+    @extended
     @inlineCallbacks
     def test_defragmentation_waits_for_a_running_compaction(self) -> Any:
         etcd = yield self.started("--compaction-sleep-interval=200ms")
@@ -83,6 +86,7 @@ class DefragmentationTests(ServiceCase):
             yield etcd.member.defragmentation.run()
         self.assertEqual(300 << 20, etcd.member.quota.bytes_max)
 
+    @extended
     @inlineCallbacks
     def test_startup_defragments_only_if_it_frees_more_than_the_threshold(self) -> Any:
         etcd = yield self.started()

@@ -116,9 +116,11 @@ class HealthyMemberTests(LogCase):
             }
         )
 
+    @extended
     def test_cluster_starts_and_stops_without_warnings(self):
         self.assertEqual([], self.run_static_cluster("auto"))
 
+    @extended
     def test_cluster_with_etcds_protocol_starts_and_stops_without_warnings(self):
         self.assertEqual([], self.run_static_cluster("rafthttp"))
 
@@ -222,6 +224,7 @@ class StartTimeoutTests(LogCase):
         self.assertIn("waiting for a quorum", message)
 
 
+@extended
 class UnconfiguredProgramTests(LogCase):
     def stderr_of(self, program):
         command = [sys.executable, "-c", dedent(program)]

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from tests.interop.servers import free_ports
 from tests.service.support import ServiceCase, no_file, reactor
-from tests.tiers import LONG, if_long
+from tests.tiers import LONG, extended, if_long
 from twistedetcd import prefix
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import History
@@ -109,6 +109,7 @@ class AutoCase(ServiceCase):
         self.assertEqual([], self.failures)
 
 
+@extended
 class ReopeningTests(AutoCase):
     """A single member, which reopens on the same data when its directory is said to have changed."""
 

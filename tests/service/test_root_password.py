@@ -5,6 +5,7 @@ from pathlib import Path
 from twisted.internet.task import deferLater
 
 from tests.service.support import ServiceCase, reactor
+from tests.tiers import extended
 from twistedetcd.api.http.probes import run_health_check
 from twistedetcd.errors import MemberError, NotCapableError, PermissionDeniedError, StoppedError
 from twistedetcd.server.compatibility.capabilities import Capabilities
@@ -12,6 +13,7 @@ from twistedetcd.server.start import root_password
 from twistedetcd.server.start.root_password import RootPasswordSetup
 
 
+@extended
 class RootPasswordTests(ServiceCase):
     def setUp(self):
         super().setUp()

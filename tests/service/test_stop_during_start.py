@@ -12,11 +12,13 @@ from twisted.python.failure import Failure
 from tests.logs import captured_logs
 from tests.service.support import reactor
 from tests.service.test_reopening import AutoCase
+from tests.tiers import extended
 from twistedetcd.errors import StoppedError
 from twistedetcd.service import EtcdService
 from twistedetcd.startup.volume import DirectoryChangedError
 
 
+@extended
 class StopDuringStartTests(AutoCase):
     def build_single(self, **changes):
         [config] = self.configure_seeds(1)

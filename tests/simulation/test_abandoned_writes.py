@@ -1,7 +1,6 @@
 """Writes whose callers give up while they wait on their member."""
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.v3election_pb2 import CampaignRequest, ProclaimRequest, ResignRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest, UnlockRequest
@@ -40,7 +39,6 @@ class AbandonedWriteScenario(MembershipScenario):
         self.run_for(3)
 
 
-@quick
 class NoLeaderTests(AbandonedWriteScenario):
     def assert_dropped(self, *requests):
         revision = self.revision()
@@ -143,7 +141,6 @@ class NoLeaderTests(AbandonedWriteScenario):
         self.assertEqual([], self.keys())
 
 
-@quick
 class StorageTests(AbandonedWriteScenario):
     def test_write_that_waits_for_a_full_write_buffer_is_dropped(self):
         leader = self.leader

@@ -2,7 +2,6 @@
 
 from tests.server.harness import Client
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import ROOT, AuthStore, Caller
 from twistedetcd.errors import AuthOldRevisionError, PermissionDeniedError, TooManyRequestsError
@@ -28,7 +27,6 @@ def results(calls):
     return [STORED if isinstance(call.outcome, bytes) else call.outcome and call.outcome[1] for call in calls]
 
 
-@quick
 class AuthChangeTests(MembershipScenario):
     """The user ann writes through a follower whose window holds two of her puts."""
 

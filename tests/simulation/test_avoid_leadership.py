@@ -8,7 +8,6 @@ from twisted.internet.defer import succeed
 
 from tests.simulation.members import MembershipScenario, is_message
 from tests.simulation.test_slow_leader import SlowLeaderScenario
-from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.leader_change import avoidance as leadership_avoidance
@@ -104,7 +103,6 @@ class ElectionTests(AvoidanceScenario):
     def test_stopping_leader_chooses_the_near_member_although_it_connected_last(self):
         self.check_near_members_take_turns(lambda leader: leader.stop(), 0.3)
 
-    @quick
     def test_it_leads_with_the_longest_log_and_then_transfers(self):
         self.check_it_leads_with_the_longest_log_and_then_transfers()
 

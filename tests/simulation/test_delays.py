@@ -3,7 +3,6 @@
 from random import Random
 
 from tests.simulation.members import MembershipScenario
-from tests.tiers import quick
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, PutResponse, RangeRequest, TxnRequest
 from twistedetcd.testing.simulation import nemesis
 from twistedetcd.testing.simulation.calls import NetworkConditions
@@ -14,7 +13,6 @@ from twistedetcd.testing.simulation.read_after_write import ReadAfterWriteClient
 NEVER = (1e9,)
 
 
-@quick
 class DelayTests(MembershipScenario):
     def new_nemesis(self, *kinds):
         operator = MembershipOperator(self.caller, self.cluster)

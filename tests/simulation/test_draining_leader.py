@@ -1,14 +1,12 @@
 """Renewals of expired leases while the leader drains, and therefore revokes none."""
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
 
 LEASE, TTL = 1, 3
 
 
-@quick
 class DrainingLeaderTests(MembershipScenario):
     def setUp(self):
         super().setUp()

@@ -1,7 +1,6 @@
 """A change of leader only delays linearizable reads, lease renewals and TTL queries."""
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.errors import LeaderFailedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
@@ -37,7 +36,6 @@ class LeaderChangeScenario(MembershipScenario):
         return self.successResultOf(call)
 
 
-@quick
 class ReadTests(LeaderChangeScenario):
     def test_reads_on_a_deposed_leader_see_the_writes_of_its_successor(self):
         self.isolate(self.old)
@@ -112,7 +110,6 @@ class ReadTests(LeaderChangeScenario):
         self.assertIsInstance(self.successResultOf(waiting), LockResponse)
 
 
-@quick
 class LeaseTests(LeaderChangeScenario):
     def test_renewal_on_a_deposed_leader_reaches_its_successor(self):
         self.isolate(self.old)

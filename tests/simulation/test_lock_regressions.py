@@ -1,7 +1,6 @@
 """Abandoned Lock calls in a cluster whose commits are delayed."""
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, RangeRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 from twistedetcd.raft.types import MessageType
@@ -9,7 +8,6 @@ from twistedetcd.raft.types import MessageType
 LOCK = LockRequest(name=b"job", lease=1)
 
 
-@quick
 class AbandonedLockTests(MembershipScenario):
     def response_to(self, request):
         call = self.caller.ask(self.leader, request)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.scenario import ClusterScenario
-from tests.tiers import quick
+from tests.tiers import extended, quick
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.testing.checks import Refused, Unknown
@@ -66,6 +66,7 @@ class MachineTests(ClusterScenario):
         self.world.clock.advance(1.0)
         self.assertIsInstance(outcome[0], PutResponse)
 
+    @extended
     def test_power_cut_during_any_disk_change_keeps_acknowledged_writes(self) -> None:
         for changes in range(12):
             self.machine.cut_power_after(changes, only_syncs=changes % 2 == 0)
@@ -78,6 +79,7 @@ class MachineTests(ClusterScenario):
         acknowledged = {o.request.key for o in self.record.operations if isinstance(o.outcome, PutResponse)}
         self.assertLessEqual(acknowledged, set(self.keys()))
 
+    @extended
     def test_power_cut_during_shutdown_does_not_fail_the_simulation(self) -> None:
         for changes in range(12):
             self.put(b"%d" % changes)
@@ -119,6 +121,7 @@ class MachineTests(ClusterScenario):
         self.assertLess(abs(began + 3601.0 - called[0]), 0.01)
         self.put(b"a")
 
+    @extended
     def test_request_ids_are_not_reused_after_a_restart(self) -> None:
         """Otherwise old entries would complete new requests."""
         self.patch(process, "INITIAL_UPTIME_SECONDS_MAX", 0.0)
@@ -131,7 +134,6 @@ class MachineTests(ClusterScenario):
         self.assertEqual(2, len(ids))
 
 
-@quick
 class ClusterTests(ClusterScenario):
     """Three machines."""
 

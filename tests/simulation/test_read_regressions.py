@@ -7,7 +7,6 @@ from typing import Any
 
 from tests.server.harness import Client
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import quick
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
@@ -47,7 +46,6 @@ class SingleMemberTests(MembershipScenario):
             self.assertEqual(b"%d" % number, response.kvs[0].value)
 
 
-@quick
 class ReadTests(MembershipScenario):
     """Three members."""
 

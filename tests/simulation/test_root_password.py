@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.restore_scenario import RestoreScenario
-from tests.tiers import quick
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import ROOT
 from twistedetcd.auth.store import Caller as User
@@ -90,7 +89,6 @@ class StaticClusterTests(PasswordScenario):
         self.assertTrue(seen)
         self.wait_until_serving()
 
-    @quick
     def test_members_finish_after_a_kill_or_a_power_cut_between_any_two_steps(self):
         for change_count in (1, 2, 3):
             for lose in (lambda one: one.kill(), lambda _: [one.crash(0.0) for one in self.machines]):

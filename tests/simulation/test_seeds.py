@@ -11,7 +11,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tiers import LONG, if_long, quick
+from tests.tiers import LONG, extended, if_long, quick
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
@@ -71,7 +71,6 @@ class SeedTests(SynchronousTestCase):
         self.check(5, 2, 3, 4)
         self.check(3, 2, only=CHANGES)
 
-    @quick
     def test_run_without_faults_has_no_restarts_and_few_unknown_outcomes(self) -> None:
         outcome = run(1, SECONDS, 3, parse_fault_kinds("none"))
         self.assertTrue(outcome.passed, describe(outcome))
@@ -87,7 +86,6 @@ class ReplayTests(SynchronousTestCase):
         assert outcome.transcript is not None
         return list(outcome.transcript.lines)
 
-    @quick
     def test_transcript_is_determined_by_the_seed(self) -> None:
         first = self.transcript(1)
         self.assertGreater(len(first), 100)
@@ -117,11 +115,13 @@ class CommandTests(SynchronousTestCase):
             status = simulate.main(arguments)
         return status, out.getvalue()
 
+    @extended
     def test_single_seed_prints_the_end_of_its_transcript(self) -> None:
         status, text = self.command("--seed=1", "--members=1", "--seconds=2", "--nemesis=none", "--lines=5")
         self.assertEqual((0, 6), (status, len(text.splitlines())))
         self.assertIn("seed 1: good; calls ", text)
 
+    @extended
     def test_seed_range_prints_one_line_per_seed(self) -> None:
         status, text = self.command("--seeds=1-3", "--members=1", "--seconds=1", "--nemesis=none")
         self.assertEqual((0, 4), (status, len(text.splitlines())))

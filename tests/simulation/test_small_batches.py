@@ -101,12 +101,10 @@ class ExplicitIntervalTests(SmallBatchCase):
         self.assertGreater(self.count_commits_in_four_seconds_of_puts(), 35)
 
 
-@quick
 class NearlyFullTests(ExplicitIntervalTests):
     flags = ("--quota-backend-bytes=30000000",)
 
 
-@quick
 class TinyQuotaAndRequestLimitTests(ExplicitIntervalTests):
     """No single request can fill this store, but a small batch can."""
 

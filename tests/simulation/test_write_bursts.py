@@ -32,14 +32,17 @@ class BurstPhaseTests(MembershipScenario):
         self.assertEqual("", self.problems())
         self.assertEqual(len(burst.VALUE_SIZES), self.counts["burst_writes"])
 
+    @extended
     def test_detects_a_member_without_a_window(self):
         self.patch(WindowLane, "fits", lambda lane, size, limit_bytes: True)
         self.assertIn("did not survive a burst", self.problems())
 
+    @extended
     def test_detects_a_timeout_that_starts_on_arrival(self):
         self.patch(Writes, "_record_progress", lambda writes: None)
         self.assertIn("did not survive a burst", self.problems())
 
+    @extended
     def test_detects_a_write_that_overtakes_its_connection(self):
         self.patch(
             WriteWindow,
@@ -49,7 +52,6 @@ class BurstPhaseTests(MembershipScenario):
         self.assertIn("out of order", self.problems())
 
 
-@quick
 class FaultTests(MembershipScenario):
     def send_burst(self, machine):
         """Send six writes, of which two fit the window."""
@@ -139,7 +141,6 @@ class FaultTests(MembershipScenario):
         self.assertEqual(0, self.node(follower).writes.window.proposed_bytes)
 
 
-@quick
 class LeadershipTransferTests(MembershipScenario):
     """The old leader needs most of a second to pass on the writes that it gets during the transfer."""
 

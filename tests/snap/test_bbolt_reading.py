@@ -20,6 +20,7 @@ from tests.snap.bboltfile import (
     read,
     snapshot_of,
 )
+from tests.tiers import extended
 from twistedetcd.errors import SnapshotImageError
 from twistedetcd.schema import CONSISTENT_INDEX, META, SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt import trees
@@ -155,6 +156,7 @@ class TreeTests(SynchronousTestCase):
         data = file_from_pages([encode_leaf_page(2, []), root(3, key=BUCKET_HEADER_STRUCT.pack(2, 0))])
         self.assertEqual({}, read(data)[b"key"])
 
+    @extended
     def test_oversized_leaf_is_read_record_by_record(self) -> None:
         count = 2 * trees.BUFFERED_LEAF_BYTES_MAX // 1000
         pairs = {b"%08d" % number: bytes([number % 256]) * 1000 for number in range(count)}
@@ -285,11 +287,13 @@ class DamageTests(SynchronousTestCase):
             return "refused"
         return "same" if found == EXPECTED_CONTENT else "other"
 
+    @extended
     @given(st.integers(0, len(DB_SNAPSHOT) - 1), st.integers(1, 255))
     @SETTINGS
     def test_corrupt_byte_outside_record_content_is_detected_or_harmless(self, at: int, change: int) -> None:
         self.corrupt_byte(at, change)
 
+    @extended
     def test_bit_flips_in_page_headers_are_mostly_rejected(self) -> None:
         headers = sorted(
             {16 + at for at in range(64)}
@@ -312,6 +316,7 @@ class DamageTests(SynchronousTestCase):
             self.assertIn(outcome, ("same", "refused"), f"byte {at} changed by {change:#x}")
         return outcome
 
+    @extended
     @given(st.integers(0, len(DB_SNAPSHOT) - 1))
     @SETTINGS
     def test_snapshot_truncated_at_any_offset_is_rejected(self, size: int) -> None:

@@ -19,6 +19,7 @@ from tests.snap.bboltfile import (
     read,
     snapshot_of,
 )
+from tests.tiers import extended
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.schema import (
     CONF_STATE,
@@ -95,6 +96,7 @@ class TreeTests(SynchronousTestCase):
         self.assertEqual(with_required_buckets(content), read(data))
         return PageLayout(data)
 
+    @extended
     def test_every_branch_has_two_children_for_any_number_of_leaves(self) -> None:
         branches = 0
         for leaves in (*range(2, 70), 7 * 7 * 7 - 1, 7 * 7 * 7, 7 * 7 * 7 + 1, 7 * 7 * 7 + 7):
@@ -119,6 +121,7 @@ class TreeTests(SynchronousTestCase):
         content = {name: {b"k": bytes(900)} for name in SNAPSHOT_BUCKETS}
         self.assertEqual([3], self.check(content).branches)
 
+    @extended
     def test_records_share_leaves_of_several_pages_with_little_padding(self) -> None:
         for size in (100, 1100, 2100, 4200, 8200):
             content = {b"key": {b"%017d" % number: bytes(size) for number in range(1_000_000 // size)}}
@@ -127,6 +130,7 @@ class TreeTests(SynchronousTestCase):
             PageLayout(data)
             self.assertLess(len(data), 1.25 * len(content[b"key"]) * (16 + 17 + size))
 
+    @extended
     @given(CONTENTS, st.sampled_from((PAGE_BYTES, LEAF_BYTES)))
     @SETTINGS
     def test_arbitrary_content_round_trips_in_key_order(self, content: Content, leaf_bytes: int) -> None:
@@ -203,6 +207,7 @@ class SliceTests(SynchronousTestCase):
         slices = sum(1 for _ in prepare_db_snapshot(large.read()))
         self.assertIn(slices, range(4, 11))
 
+    @extended
     def test_chunks_have_the_requested_size_and_add_up_to_size_bytes(self) -> None:
         values = {b"%017d" % number: b"v" * number for number in range(2000)}
         view = backend_of({b"key": values, b"lease": {b"l": bytes(1024 * 1024)}}).read()

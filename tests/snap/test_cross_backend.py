@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd_parts.engine import SQLiteFactory
 
 from tests.snap.bboltfile import file_of, stored_content
+from tests.tiers import extended
 from twistedetcd.backends.berkeleydb import BerkeleyDBFactory, db
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.backends.memory import MemoryFactory
@@ -26,6 +27,7 @@ CONTENT = {
 OLD_CONTENT = {KEY: {b"%017d" % number: b"old" for number in range(0, 2000, 7)}, b"own": {b"k": b"v"}}
 
 
+@extended
 class CrossBackendTests(SynchronousTestCase):
     """Every pair of backends."""
 

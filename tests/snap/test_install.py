@@ -17,6 +17,7 @@ from tests.snap.bboltfile import (
     snapshot_of,
     stored_content,
 )
+from tests.tiers import extended
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, SnapshotImageError
@@ -90,6 +91,7 @@ class InstallTests(SynchronousTestCase):
         self.addCleanup(backend.close)
         self.assertEqual(EXPECTED, stored_content(backend))
 
+    @extended
     def test_install_can_be_repeated_after_a_crash_between_any_batches(self) -> None:
         steps = 0
         while True:

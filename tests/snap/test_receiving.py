@@ -8,6 +8,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.snap.bboltfile import INDEX, INDEX_META, SMALL_CONTENT, snapshot_of
+from tests.tiers import extended
 from twistedetcd.errors import SnapshotImageError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IFiles
@@ -125,6 +126,7 @@ class ReceivingTests(SynchronousTestCase):
         two.finish()
         self.assertEqual(OTHER, self.content())
 
+    @extended
     def test_crash_at_any_step_leaves_the_old_or_the_new_snapshot(self) -> None:
         self.receive(OTHER)
         before, finished = self.files, False

@@ -12,6 +12,7 @@ from twisted.internet.testing import StringTransportWithDisconnection
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.startup.test_joining import CLUSTER_ID, URLS, config, member_json
+from tests.tiers import extended
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
@@ -153,6 +154,7 @@ class BootstrapTests(FaultyPeerCase):
         self.clock.advance(1)
         self.failureResultOf(fetching)
 
+    @extended
     def test_one_peer_that_knows_the_member_prevents_bootstrap_despite_faulty_peers(self) -> None:
         reports_started = sends(
             http_response([member_json("a", self.member_id)], self.cluster),
@@ -216,6 +218,7 @@ class JoiningTests(FaultyPeerCase):
         self.members = sends(http_response(members, CLUSTER_ID))
         self.version = sends(http_response({"etcdserver": "3.6.14", "etcdcluster": "3.6.0"}, CLUSTER_ID))
 
+    @extended
     def test_join_succeeds_with_one_healthy_peer_despite_a_faulty_one(self) -> None:
         for name, faulty in FAULTY_SERVERS.items():
             for bad, good in (("a", "b"), ("b", "a")):

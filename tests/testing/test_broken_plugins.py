@@ -13,6 +13,7 @@ from tests.api import test_channel
 from tests.backends import test_memory
 from tests.files import test_local
 from tests.testing import test_memory_snapshots, test_network
+from tests.tiers import extended
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.apply.request import Request
 from twistedetcd.apply.txn import requests_in
@@ -59,6 +60,7 @@ class BrokenPluginCase(SynchronousTestCase):
             self.assertTrue(problems(), rule)
 
 
+@extended
 class BrokenPluginTests(BrokenPluginCase):
     def test_wal_suite_fails_a_wal_that_drops_state(self):
 
@@ -175,6 +177,7 @@ class DecodingPluginTests(BrokenPluginCase):
 
         self.suite = Suite
 
+    @extended
     def test_applier(self):
         self.use_applier_suite()
         places = {

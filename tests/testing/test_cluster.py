@@ -9,6 +9,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.client.txn import prefix
 from twistedetcd.errors import EtcdError, PermissionDeniedError
 from twistedetcd.pb.rpc_pb2 import AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest
@@ -24,6 +25,7 @@ def test_three(etcd_cluster):
 """
 
 
+@extended
 class FaultTests(ClusterMixin, SynchronousTestCase):
     """Fault injection in a three-member cluster."""
 
@@ -76,6 +78,7 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
             self.cluster.result(Deferred(), 5.0)
 
 
+@extended
 class UserTests(SynchronousTestCase):
     """Members with flags, and users."""
 

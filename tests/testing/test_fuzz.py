@@ -8,10 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from scripts.fuzz.run import mutate_bytes, run, split_into_random_chunks
 from scripts.fuzz.targets import FUZZ_TARGETS
+from tests.tiers import extended
 
 CASES = 150
 
 
+@extended
 class TargetTests(SynchronousTestCase):
     """The seeds are fixed, so failures are reproducible; ``make fuzz`` runs more."""
 

@@ -14,6 +14,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
+from tests.tiers import extended
 from twistedetcd.util import fsync
 from twistedetcd.util.fsync import sync_data, sync_directory, sync_file
 
@@ -67,6 +68,7 @@ class FileTests(SynchronousTestCase):
                 self.assertEqual(number, self.assertRaises(OSError, sync_file, DESCRIPTOR).errno)
             calls.fsync.assert_not_called()
 
+    @extended
     def test_no_other_module_calls_fsync(self) -> None:
         package = Path(twistedetcd.__file__).parent
         call = re.compile(r"\bos\.f(data)?sync\b|from os import .*sync")

@@ -6,6 +6,7 @@ import contextlib
 from itertools import product
 from random import Random
 
+from tests.tiers import extended
 from tests.wal.test_log import FIRST_SEGMENT, METADATA, OPTIONS, WALTestCase
 from twistedetcd.errors import WALCorruptError, WALError
 from twistedetcd.raft.types import Entry, HardState
@@ -31,6 +32,7 @@ class TornTailTests(WALTestCase):
         wal.close()
         return ends
 
+    @extended
     def test_truncation_at_any_byte_keeps_all_complete_records(self) -> None:
         ends = self.write(100, 60, 700)
         original = self.data(FIRST_SEGMENT)
@@ -109,6 +111,7 @@ class TornTailTests(WALTestCase):
         self.crash()
         self.assertEqual([entry(1), entry(2)], self.read().entries)
 
+    @extended
     def test_entries_replayed_after_failed_fsync_survive_power_loss(self) -> None:
         """Pages from a failed fsync stay readable but later fsyncs skip them, so replay must rewrite them."""
         for seed in range(60):
@@ -177,6 +180,7 @@ class TornTailTests(WALTestCase):
             self.assertFalse(any(self.data(FIRST_SEGMENT)[wal._append_offset :]))
         self.assertGreater(len(counts), 3)
 
+    @extended
     def test_second_crash_after_repair_is_not_mistaken_for_corruption(self) -> None:
         wal = self.create()
         self.save(wal, entry(1))

@@ -8,10 +8,12 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from scripts.fuzz.wal import fuzz_wal
+from tests.tiers import extended
 
 SEEDS = 400
 
 
+@extended
 class FuzzTests(SynchronousTestCase):
     """A failure reports the seed that reproduces it."""
 

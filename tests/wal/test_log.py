@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.errors import WALClosedError, WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered, RunInThread
@@ -598,6 +599,7 @@ class SnapshotTests(WALTestCase):
         self.assertEqual(new[6:], self.reopen(8, 2)[1].entries)
 
 
+@extended
 class LongLogTests(WALTestCase):
     """Replay keeps a bounded amount of already applied entries in memory."""
 

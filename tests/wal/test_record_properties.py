@@ -5,6 +5,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from tests.wal.test_record import scan
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.pb.record_pb2 import Record
@@ -26,6 +27,7 @@ def frame(record):
     return len(record).to_bytes(7, "little") + bytes([padding and 0x80 | padding]) + record + bytes(padding)
 
 
+@extended
 class RecordPropertyTests(SynchronousTestCase):
     """
     Canonical records always decode.  Any other encoding is refused, or read as protobuf reads it.

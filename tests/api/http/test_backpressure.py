@@ -10,6 +10,7 @@ from tests.api.http.test_gateway_header_cache import request
 from tests.api.http.test_gateway_streams import chunk
 from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
+from tests.tiers import extended
 from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
 from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.grpc import response_buffers
@@ -37,6 +38,7 @@ class FullTransport(StringTransport):
         self.producer.pauseProducing()
 
 
+@extended
 class PipeliningTests(GatewayCase):
     """Pipelined HTTP/1.1 requests, with cached headers and without."""
 
@@ -144,6 +146,7 @@ class LargeReadTests(GatewayCase):
         self.assertEqual(0, len(self.port.reservations))
 
 
+@extended
 class HTTP2Tests(GatewayCase):
     """JSON calls over HTTP/2."""
 

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
 from tests.api.metric_samples import samples
+from tests.tiers import extended
 from twistedetcd.api.http.gateway.mapping import (
     JSON_SLICE_BYTES,
     JSONMappingError,
@@ -100,6 +101,7 @@ class JSONMappingTests(SynchronousTestCase):
             self.assertEqual(message.ByteSize() // JSON_SLICE_BYTES > 0, slices > 1)
 
 
+@extended
 class CallMetricsTests(GatewayCase):
     """JSON calls are counted like gRPC calls."""
 

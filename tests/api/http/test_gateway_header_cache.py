@@ -14,6 +14,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from tests.api.http.gateway_case import GatewayCase
+from tests.tiers import extended
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADER_CACHE_ENTRIES_MAX,
@@ -112,6 +113,7 @@ class HeaderCacheTests(GatewayCase):
         heads = re.sub(rb"Content-Length: \d+\r\n", b"", output).split(b"HTTP/1.1 ")
         return b"|".join([b"\r\n".join(sorted(head.split(b"\r\n"))) for head in heads])
 
+    @extended
     def test_cached_and_uncached_responses_match_however_requests_are_split(self) -> None:
         self.normalized_output([REQUESTS[0]])
         for seed in range(SEEDS):
@@ -148,6 +150,7 @@ class HeaderCacheTests(GatewayCase):
         protocol.connectionLost(Failure(ConnectionDone()))
         return responses, output, transport.disconnecting
 
+    @extended
     def test_header_cache_agrees_with_the_full_parser_on_malformed_requests(self):
         """Unusual, truncated and pipelined requests are generated too."""
         self.post("/v3/kv/put", {"key": "YQ=="})
@@ -205,6 +208,7 @@ class HeaderCacheTests(GatewayCase):
             self.running.pump(0.1)
             self.assertEqual(1, self.running.store.count(b"L/", b"L0"), "it has left the queue")
 
+    @extended
     def test_header_cache_size_is_bounded(self) -> None:
         protocol, _ = self.connect()
         for number in range(HEADER_CACHE_ENTRIES_MAX + 10):

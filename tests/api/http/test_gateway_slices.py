@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.gateway_case import GatewayCase
 from tests.api.http.test_gateway_streams import results
+from tests.tiers import extended
 from twistedetcd.api.http.gateway import call, incoming, mapping
 from twistedetcd.api.http.gateway.sliced_json import SlicedJSONParser
 from twistedetcd.pb.rpc_pb2 import TxnRequest, WatchResponse
@@ -32,6 +33,7 @@ def random_value(random: Random, depth: int) -> Any:
 
 
 class ParserTests(SynchronousTestCase):
+    @extended
     def test_sliced_parser_accepts_and_rejects_what_the_standard_parser_does(self) -> None:
         random = Random(1)
         for _ in range(4000):

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
 from tests.protocols.client import START, Responses, data, headers
+from tests.tiers import extended
 from twistedetcd.api.http.gateway.incoming import JSONDocumentSplitter
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
@@ -174,6 +175,7 @@ class StreamTests(GatewayCase):
         self.assertTrue(transport.disconnecting)
         self.assertEqual({}, self.running.member.streams._streams)
 
+    @extended
     def test_burst_of_messages_pauses_reading_and_spans_reactor_turns(self) -> None:
         protocol, transport = self.open("/v3/watch")
         requests = 10_000
@@ -186,6 +188,7 @@ class StreamTests(GatewayCase):
         protocol.dataReceived(b"GET /version HTTP/1.1\r\n\r\n")  # not before the watch has ended
         self.assertNotIn(b"etcdserver", transport.value())
 
+    @extended
     def test_disconnect_discards_the_unprocessed_stream_messages(self) -> None:
         protocol, _ = self.open("/v3/watch", b'{"create_request":{}}' * 10_000)
         protocol.connectionLost(Failure(ConnectionDone()))

@@ -10,6 +10,7 @@ from twisted.logger import formatEvent
 from tests.api.http.http_case import HTTPCase, Response
 from tests.api.metric_samples import samples
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.errors import BackendError
 from twistedetcd.pb.rpc_pb2 import AlarmType
 from twistedetcd.server.member import EtcdServer
@@ -234,6 +235,7 @@ class HealthTests(ProbeCase):
             self.assertEqual(status, self.fetch(f"/health?{query}").status, query)
 
 
+@extended
 class ProbeMetricsTests(ProbeCase):
     def test_probe_results_are_counted_by_endpoint_check_and_outcome(self) -> None:
         before = samples(self.fetch("/metrics").body)

@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.api.calls import FakeStream
 from tests.api.interceptors.test_interceptors import KV, WATCH, InterceptorCase
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.api.interceptors import spans
 from twistedetcd.api.interceptors.spans import SpanQueue, collector_headers, is_loopback_target
 from twistedetcd.api.interceptors.tracing import SAMPLES_PER_MILLION_MAX, Tracing, build_tracer
@@ -197,6 +198,7 @@ class SpanQueueTests(SynchronousTestCase):
         self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
         self.assertEqual(2, len(self.batches))
 
+    @extended
     def test_spans_queue_up_to_a_limit_while_the_collector_is_unavailable(self) -> None:
         """The warning is rate-limited."""
         self.failure = CollectorError(StatusCode.UNAVAILABLE)

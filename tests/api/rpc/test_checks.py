@@ -10,6 +10,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import compare, op_delete, op_put, op_range, op_txn
+from tests.tiers import extended
 from twistedetcd.api.rpc import checks
 from twistedetcd.api.rpc.checks import check_delete_range, check_put, check_range
 from twistedetcd.apply.txn import unpack_txn
@@ -216,6 +217,7 @@ class WriteConflictTests(TxnCase):
         self.assert_rejected(DuplicateKeyError, op_txn(op_put(b"k"), op_delete(b"k")))
         self.assert_rejected(DuplicateKeyError, op_txn(op_txn(op_put(b"k"), op_delete(b"k"))))
 
+    @extended
     def test_conflict_check_matches_the_reference_model_on_random_txns(self) -> None:
         rng = random.Random(2)
         outcomes = set()

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SkipTest
 
 from tests.api.calls import APICase, FakeStream
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.methods import methods
 from twistedetcd.apply import ranges
 from twistedetcd.backends import berkeleydb
@@ -36,6 +37,7 @@ def keys_only(**fields: Any) -> RangeRequest:
     return RangeRequest(key=b"k", range_end=b"l", keys_only=True, **fields)
 
 
+@extended
 class LMDBKeysOnlyTests(APICase):
     """A store whose values, in descending order, are far larger than the member's read buffers."""
 
@@ -113,6 +115,7 @@ class LMDBKeysOnlyTests(APICase):
         self.assert_keys(KEYS[::-1], self.range(sort_target=RangeRequest.VALUE))
 
 
+@extended
 class BerkeleyDBKeysOnlyTests(LMDBKeysOnlyTests):
     def open_backend(self, directory: str) -> Any:
         if berkeleydb.db is None:

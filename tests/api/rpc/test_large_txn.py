@@ -14,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.api.calls import FakeCall
 from tests.api.rpc.test_auth import AUTH, LoginCase
 from tests.apply.harness import ENTRY, ApplierHarness, compare, op_delete, op_put, op_range, op_txn
+from tests.tiers import extended
 from twistedetcd.api import large_requests
 from twistedetcd.api.rpc.checks import check_txn, check_txn_in_slices
 from twistedetcd.api.rpc.kv import KV
@@ -110,6 +111,7 @@ class SlicingTests(SynchronousTestCase):
         self.patch(work, "SLICE_KEYS", 2)
         self.patch(txn, "SLICE_KEYS", 2)
 
+    @extended
     def test_sliced_checks_refuse_the_same_transactions_with_the_same_errors(self) -> None:
         random, outcomes = Random(1), set()
         for _ in range(500):
@@ -120,6 +122,7 @@ class SlicingTests(SynchronousTestCase):
             outcomes.add(expected)
         self.assertEqual(4, len(outcomes))
 
+    @extended
     def test_sliced_appliers_give_the_same_responses_state_and_quota_costs(self) -> None:
         random, small, large, errors = Random(2), Follower(), Follower(), set()
         for _ in range(500):
@@ -133,6 +136,7 @@ class SlicingTests(SynchronousTestCase):
         self.assertEqual(small.state(), large.state())
         self.assertEqual(3, len(errors))
 
+    @extended
     def test_no_slice_of_applying_does_more_than_a_few_calls_per_operation(self) -> None:
         for shape in SHAPES:
             calls, applying = count_calls(partial(Follower().begin, build_txn(shape, 300), LARGE_ENTRY))

@@ -6,6 +6,7 @@ from random import Random
 from typing import Any
 
 from tests.api.calls import APICase, FakeStream
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -129,6 +130,7 @@ class LockTests(LockCase):
         refused = self.start(UNLOCK, UnlockRequest())
         self.assertEqual((Code.UNKNOWN, "etcdserver: key is not provided"), refused.status)
 
+    @extended
     def test_lock_without_a_lease_expires_after_60_seconds(self) -> None:
         key = self.response_of(self.lock(0), LockResponse).key
         lease_id = int(key.removeprefix(b"n/"), 16)

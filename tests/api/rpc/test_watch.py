@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.api.calls import APICase, FakeStream
 from tests.api.metric_samples import samples
+from tests.tiers import extended
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.rpc import watch as module
@@ -352,6 +353,7 @@ class CancelTests(WatchCase):
         self.put(b"a")
         self.assertEqual(2, len(self.watcher.received()))
 
+    @extended
     def test_ended_watch_streams_leave_no_watches_or_timers(self) -> None:
         for number in range(200):
             watcher = Watcher(self)
@@ -499,6 +501,7 @@ class MetricsTests(WatchCase):
             self.assertEqual(value, found[f"etcd_debugging_mvcc_{name}"], name)
 
 
+@extended
 class SlowClientTests(WatchCase):
     """A client that does not read."""
 

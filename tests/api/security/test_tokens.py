@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import (
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
 from twistedetcd.auth.store import Caller
 from twistedetcd.config.tokens import JWT_SIGNING_METHODS, SignedTokenOptions
@@ -125,6 +126,7 @@ class SignedTokenTests(TokenCase):
             return _pem(ed25519.Ed25519PrivateKey.generate(), self.path)
         return _pem(_RSA, self.path)
 
+    @extended
     def test_every_signing_method_verifies_its_own_tokens(self) -> None:
         """A provider with only the public key verifies tokens but cannot issue them."""
         caller = Caller("root", self.running.auth.revision)
@@ -159,6 +161,7 @@ class SignedTokenTests(TokenCase):
                 )
                 self.assertEqual("root", tokens.caller(token).name)
 
+    @extended
     def test_jwt_signed_with_the_same_key_but_another_algorithm_is_rejected(self):
         private, public = self.key("RS256")
         kinds = [self.tokens(method, private) for method in ("RS256", "PS256", "HS256", "HS512")]
@@ -167,6 +170,7 @@ class SignedTokenTests(TokenCase):
             token = self.log_in(signer)
             self.assertEqual([signer], [verifier for verifier in kinds if verifier.caller(token)])
 
+    @extended
     def test_pkcs1_and_pkcs8_keys_are_accepted_under_any_pem_label(self):
         """Surrounding text and CRLF line endings are accepted too."""
         private, public = self.key("RS256")
@@ -237,6 +241,7 @@ class SignedTokenTests(TokenCase):
         self.assertIsNone(tokens.caller(old))
         self.assertIsNotNone(tokens.caller(self.log_in(tokens)))
 
+    @extended
     def test_unusable_jwt_keys_are_rejected_at_startup_with_the_reason(self) -> None:
         private, public = self.key("ES256")
         other, _ = _pem(_RSA, self.path + "2")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase, Terminal
+from tests.tiers import extended
 from twistedetcd.pb.rpc_pb2 import RangeResponse
 
 
@@ -69,6 +70,7 @@ class KeyTests(CtlCase):
         response = RangeResponse.FromString(self.run_ok("get a -w protobuf").encode())
         self.assertEqual(b"1", response.kvs[0].value)
 
+    @extended
     def test_streamed_get_prints_the_same_as_unary_get(self) -> None:
         for number in range(20):
             self.run_ok(f"put k{number}", b"x" * 200_000)

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.cli.ctl.inspection_common import key_difference_lines
 from twistedetcd.cli.ctl.line_matcher import STEPS_PER_LINE, BoundedLineMatcher
 from twistedetcd.client.inspection import Difference
@@ -37,6 +38,7 @@ def printed(old, new):
     return list(key_difference_lines(invocation, [Difference(b"key", before, after)]))
 
 
+@extended
 class LineMatcherTests(SynchronousTestCase):
     def test_work_is_linear_and_the_result_is_correct_for_every_shape_of_change(self):
         numbers, random = [str(number) for number in range(3000)], Random(0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.ctl import CtlCase
+from tests.tiers import extended
 
 
 class RoleTests(CtlCase):
@@ -48,6 +49,7 @@ class RoleTests(CtlCase):
             self.assertEqual(reason, self.run_failing(f"role {line}", 128))
 
 
+@extended
 class UserTests(CtlCase):
     """Users and their passwords."""
 

@@ -15,6 +15,7 @@ from twisted.trial.unittest import SkipTest
 
 from tests.cli.utl.support import PEER_URL_PREFIX, UtlCase
 from tests.service.support import propose, put
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.ctl.commands import CTL_TOOL
@@ -177,6 +178,7 @@ class ArgumentTests(UtlCase):
         self.assertNotIn("convert", self.run_successfully("snapshot"))
 
 
+@extended
 class SnapshotRestoreTests(UtlCase):
     """``snapshot restore`` creates a member of a new cluster."""
 
@@ -233,6 +235,7 @@ class SnapshotRestoreTests(UtlCase):
 class ConversionTests(UtlCase):
     """``convert``, ``defrag`` and ``migrate``."""
 
+    @extended
     @inlineCallbacks
     def test_conversion_to_another_backend_and_back_preserves_the_hash(self) -> Any:
         if berkeleydb.db is None:
@@ -297,6 +300,7 @@ class WALCommandTests(UtlCase):
 class RecoverTests(UtlCase):
     """``recover``, after quorum loss."""
 
+    @extended
     @inlineCallbacks
     def test_recover_forces_a_single_member_cluster_only_with_the_yes_flag(self) -> Any:
         flags = (
@@ -333,6 +337,7 @@ class RecoverTests(UtlCase):
         self.assertIn(f"{self.directory}: member ", self.run_successfully("recover", self.directory))
 
 
+@extended
 class KilledMemberTests(UtlCase):
     """A killed member has its latest changes only in its WAL."""
 

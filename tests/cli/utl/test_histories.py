@@ -8,6 +8,7 @@ from twisted.internet.defer import ensureDeferred, inlineCallbacks
 
 from tests.cli.utl.support import PEER_URL_PREFIX, UtlCase
 from tests.service.support import propose, put
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.cli.utl.logs import read_wal
@@ -55,6 +56,7 @@ class HistoryCase(UtlCase):
         return path
 
 
+@extended
 class RestoreTests(HistoryCase):
     @inlineCallbacks
     def test_equal_states_have_one_origin_whatever_the_file_and_the_backend(self):
@@ -113,6 +115,7 @@ class RestoreTests(HistoryCase):
             self.assertEqual(1, read_wal(DataDirectory(directory).wal, 0).hard_state.term)
 
 
+@extended
 class RecoverTests(HistoryCase):
     def restore_cluster(self):
         return [self.restore_member(number) for number in (1, 2, 3)]
@@ -199,6 +202,7 @@ class RecoverTests(HistoryCase):
         self.assertEqual(3, len(origins))
 
 
+@extended
 class RevisionBumpTests(HistoryCase):
     """The member's revision is 32, and it is compacted at 12."""
 

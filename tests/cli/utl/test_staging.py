@@ -8,11 +8,13 @@ from unittest import mock
 from twisted.internet.defer import inlineCallbacks
 
 from tests.cli.utl.support import UtlCase
+from tests.tiers import extended
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, DataDirectory
 from twistedetcd.files.local import LocalFiles
 
 
+@extended
 class StagingTests(UtlCase):
     """Each test restores into ``data`` and ``wal`` below a directory of its own."""
 

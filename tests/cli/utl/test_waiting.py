@@ -6,6 +6,7 @@ import os
 from types import SimpleNamespace
 
 from tests.cli.utl.support import UtlCase
+from tests.tiers import extended
 from twistedetcd.cli.utl import waiting
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.locks import lock_database
@@ -29,6 +30,7 @@ class TimeoutTests(UtlCase):
             os.close(descriptor)
         return status, errors
 
+    @extended
     def test_command_waits_for_the_lock_until_the_timeout(self) -> None:
         data_dir = f"--data-dir={self.directory}"
         for line in (

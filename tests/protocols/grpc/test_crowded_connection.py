@@ -3,12 +3,13 @@
 from random import Random
 
 from tests.protocols.grpc.crowd import MESSAGE_BYTES_MAX, MIB, READ, WRITE, CrowdCase
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 
 UNFINISHED_BYTES_MAX = 241 * MIB
 UNREAD_BYTES_MAX = (384 + 48) * MIB
 
 
+@extended
 class MixTests(CrowdCase):
     def check_mix(self, seed, count, interleaves):
         random, crowd, well_behaved = Random(seed), self.connect(), []

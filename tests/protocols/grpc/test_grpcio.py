@@ -14,6 +14,7 @@ from twisted.trial.unittest import TestCase
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.server import Call, Method
 from twistedetcd.protocols.port import ClientPortFactory
@@ -183,6 +184,7 @@ class GrpcioTests(TestCase):
         )
         self.assertEqual(b"".join(parts), response)
 
+    @extended
     async def test_server_streaming_delivers_all_messages_in_order(self) -> None:
         responses = await self.with_channel(
             lambda channel: list(channel.unary_stream("/test.Echo/Count")(b"5000", timeout=TIMEOUT_SECONDS))
@@ -234,6 +236,7 @@ class GrpcioTests(TestCase):
         self.assertEqual(large.encode(), response)
         self.assertEqual({"last-bin": b"\0\xff", "last": "words"}, dict(trailing))
 
+    @extended
     async def test_message_size_limit_is_exact_with_and_without_gzip(self) -> None:
         largest = MESSAGE_BYTES_MAX
 

@@ -11,6 +11,7 @@ from tests.garbage import stop_collector, take_cycles
 from tests.protocols.client import data, headers, message, request, reset, window
 from tests.protocols.client import settings as setting
 from tests.protocols.grpc.grpccase import Case
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.handlers import (
     REQUESTS_QUEUED_MAX,
@@ -246,6 +247,7 @@ class StreamingTests(HandlerCase):
             self.assert_no_call_state()
 
 
+@extended
 class FreedOnCloseTests(HandlerCase):
     """Handlers that end, fail or are cancelled leave nothing to the cyclic garbage collector."""
 

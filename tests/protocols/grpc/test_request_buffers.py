@@ -6,12 +6,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import data, message
 from tests.protocols.grpc.crowd import MESSAGE_BYTES_MAX, MIB, STREAM, WAIT, WRITE, CrowdCase
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import request_buffers
 from twistedetcd.protocols.grpc.request_buffers import UnfinishedMessage, rejection_rank
 from twistedetcd.protocols.http2.framing import FRAME_BYTES_MAX, REQUEST_WINDOW_BYTES
 
 
+@extended
 class RealSizeTests(CrowdCase):
     def test_a_thousand_of_the_largest_messages_are_served_although_the_network_pauses(self):
         callers = [self.crowd.call(MESSAGE_BYTES_MAX) for _ in range(1000)]
@@ -45,6 +47,7 @@ class SmallBudgetTests(CrowdCase):
         self.patch(request_buffers, "CALLS_BELOW_CEILING", 32)
         super().setUp()
 
+    @extended
     def test_message_may_exceed_the_budget_and_blocks_no_other_while_it_arrives(self):
         self.factory.message_bytes_max = 40 * MIB
         crowd = self.connect()
@@ -89,6 +92,7 @@ class SmallBudgetTests(CrowdCase):
         self.assertEqual(["unfinished_requests" for one in stalled if one.status], self.refusals)
         self.assertLessEqual(self.crowd.peak_request_bytes, 32 * MIB)
 
+    @extended
     def test_ceiling_of_the_port_bounds_many_connections(self):
         for _ in range(110):
             self.connect().call(MIB, sends_at_most=MIB)
@@ -179,6 +183,7 @@ class SmallBudgetTests(CrowdCase):
         self.assertEqual(FRAME_BYTES_MAX, self.crowd.initial_window)
         renew(30)
 
+    @extended
     def test_window_is_restored_after_a_burst_but_changes_at_most_once_a_second(self):
         for _ in range(12):
             self.assert_served([self.crowd.call(200_000) for _ in range(70)])
@@ -198,6 +203,7 @@ class SmallBudgetTests(CrowdCase):
         self.crowd.is_frozen = False
         self.assert_served(callers, within_seconds=2)
 
+    @extended
     def test_large_writes_wait_while_their_responses_would_pile_up(self):
         for _ in range(70):
             self.crowd.call(MIB, MIB, path=WRITE, reads=False)

@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import reset, settings, window
 from tests.protocols.grpc.crowd import MIB, STREAM, WAIT, WRITE, CrowdCase, read
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.connection import CALLS_IN_FLIGHT_MAX
 from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE, choose_streams_to_end
@@ -42,6 +43,7 @@ class UnreadResponseTests(CrowdCase):
         self.assertIsNone(paused_watch.status)
         self.assertEqual(["stalled_streams"], self.refusals)
 
+    @extended
     def test_stalled_stream_ends_with_a_status_after_which_clients_resume(self):
         watch, resumed = self.stall_stream(100 * MIB), []
         self.assertTrue(self.crowd.server.wait_for_space(10 * MIB, lambda: resumed.append(True)))
@@ -65,6 +67,7 @@ class UnreadResponseTests(CrowdCase):
         self.assert_served([small], within_seconds=1.5)
         self.assertIsNone(large.status)
 
+    @extended
     def test_message_that_has_become_small_overtakes_one_that_is_still_too_large(self):
         self.stall_stream(200 * MIB)
         others, resumed = [self.stall_stream(MIB) for _ in range(9)], []
@@ -95,6 +98,7 @@ class UnreadResponseTests(CrowdCase):
             self.crowd.protocol.dataReceived(window(slow.id, 20_000))
         self.assertEqual([], self.refusals)
 
+    @extended
     def test_client_that_pauses_as_a_whole_loses_nothing(self):
         self.crowd.protocol.dataReceived(settings((4, 16 * MIB)))
         callers = [self.crowd.call(response_bytes=MIB) for _ in range(100)]
@@ -111,6 +115,7 @@ class UnreadResponseTests(CrowdCase):
         self.run_for(1)
         self.assert_served([self.crowd.call(response_bytes=MIB - 100)], within_seconds=0.1)
 
+    @extended
     def test_thousands_of_reads_wait_in_bounded_memory(self):
         self.assert_served([self.crowd.call(response_bytes=100_000) for _ in range(3000)])
         self.assertLess(self.crowd.peak_response_bytes, 50 * MIB)
@@ -138,6 +143,7 @@ class UnreadResponseTests(CrowdCase):
         stream.writable = send
         send()
 
+    @extended
     def test_streams_that_keep_the_buffer_full_starve_neither_reads_nor_large_requests(self):
         for _ in range(60):
             self.start_endless_stream()

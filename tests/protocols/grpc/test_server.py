@@ -18,6 +18,7 @@ from tests.protocols.client import (
 )
 from tests.protocols.client import settings as setting
 from tests.protocols.grpc.grpccase import ECHO, LIMIT, STREAM, WAIT, Case, Recorder, gzipped
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import compression
 from twistedetcd.protocols.grpc.server import Method
@@ -198,6 +199,7 @@ class CompressionTests(Case):
         self.assert_status(Code.UNIMPLEMENTED, text, response)
         self.assertEqual(b"gzip", response.headers[0][b"grpc-accept-encoding"])
 
+    @extended
     def test_message_that_decompresses_beyond_the_limit_is_rejected(self) -> None:
         self.send_frames(headers(1, request(ECHO, *self.gzip)))
         self.send_body(1, message(gzipped(bytes(50 * LIMIT)), 1))

@@ -3,12 +3,14 @@
 from itertools import product
 
 from tests.protocols.http1.ports import PROBE, PortCase
+from tests.tiers import extended
 
 LINE_ENDINGS = (b"\r\n", b"\n")
 BODY = b"a\nb\n\nc\r\n\r\nd\n\r\n"
 
 
 class HeaderTests(PortCase):
+    @extended
     def test_each_line_may_end_in_crlf_or_lf_however_it_arrives_and_the_body_is_unchanged(self):
         bodies = []
 

@@ -16,7 +16,7 @@ from tests.protocols.http1.ports import (
     WEBSOCKET,
     PortCase,
 )
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.lifecycle import REQUEST_STALL_SECONDS, Lifecycle, State
@@ -31,6 +31,7 @@ REQUESTS = (CALL, CALL, CALL * 3, LAST_CALL, PROBE, PROBE, STREAM, WEBSOCKET, OV
 IN_PROGRESS = {State.SERVING_API, State.SERVING_HTTP, State.HALF_CLOSED, State.STREAMING}
 
 
+@extended
 class RandomClientTests(PortCase):
     """Even seeds stay below the limits.  In odd ones, the port runs out of slots and of memory."""
 
@@ -173,5 +174,6 @@ for _seed in range(SEEDS):
     _add_seed_test(_seed)
 
 
+@extended
 class TLSRandomClientTests(RandomClientTests):
     uses_tls = True

@@ -21,6 +21,7 @@ from tests.protocols.client import (
     window,
 )
 from tests.protocols.http2.http2case import ENDED, OK, Events
+from tests.tiers import extended
 from twistedetcd.protocols.http2.framing import (
     CACHED_HEADER_BYTES_MAX,
     CONTINUATION,
@@ -103,6 +104,7 @@ def connection_state(server: Any) -> tuple[Any, ...]:
     )
 
 
+@extended
 class FastPathTests(SynchronousTestCase):
     """The fast paths for common frames are equivalent to the general path."""
 
@@ -155,6 +157,7 @@ class FastPathTests(SynchronousTestCase):
         self.assertEqual(connection_state(general), connection_state(fast))
 
 
+@extended
 class RandomInputTests(SynchronousTestCase):
     """No input makes the connection raise or exceed its memory limits."""
 

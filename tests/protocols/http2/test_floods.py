@@ -15,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.protocols.client import START, data, headers, request, reset, window
 from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import OK, OPENED, Case
+from tests.tiers import extended
 from twistedetcd.protocols.http2 import floods
 from twistedetcd.protocols.http2.floods import FloodRateLimit, TokenBuckets
 from twistedetcd.protocols.http2.framing import (
@@ -95,6 +96,7 @@ class FloodTests(Case):
             self.out()
         self.assertFalse(self.server.closed)
 
+    @extended
     def test_rapid_reset_flood_closes_the_connection(self) -> None:
         """CVE-2023-44487."""
         self.flood(
@@ -103,6 +105,7 @@ class FloodTests(Case):
         )
         self.assertEqual({}, self.server.streams)
 
+    @extended
     def test_resets_after_response_headers_are_not_rate_limited(self) -> None:
         """Clients cancel watches this way."""
         for number in range(floods.STREAM_RESET_LIMIT.burst + 10):
@@ -111,6 +114,7 @@ class FloodTests(Case):
             self.send_frames(reset(stream.id))
         self.assertFalse(self.server.closed)
 
+    @extended
     def test_flood_of_provoked_stream_resets_closes_the_connection(self) -> None:
         """CVE-2025-8671."""
         for wrong in (
@@ -136,6 +140,7 @@ class FloodTests(Case):
             self.out()
         self.assert_connection_error(CALM, data(1, b"x"))
 
+    @extended
     def test_flood_of_streams_above_the_limit_closes_the_connection(self) -> None:
 
         def new_stream(number: int) -> bytes:
@@ -223,6 +228,7 @@ class FloodTests(Case):
             free = (sent + frames) / floods.SENT_BYTES_PER_EXEMPT_UPDATE
             self.assertLess(abs(floods.TINY_UPDATE_LIMIT.burst + free - frames), 2)
 
+    @extended
     def test_window_update_flood_closes_the_connection_unless_the_server_sent_data(self) -> None:
         self.open(1)
         for _ in range(floods.WINDOW_UPDATE_ALLOWANCE):

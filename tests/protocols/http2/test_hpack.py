@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.protocols.http2.hpack import (
     Decoder,
     Header,
@@ -170,6 +171,7 @@ class MalformedTests(SynchronousTestCase):
         decoder = Decoder(list_bytes_max=40)
         self.assertRaises(HeaderBlockError, decoder.decode, encode([(b"name", b"x" * 40)]) + b"\x20")
 
+    @extended
     @given(st.lists(st.binary(max_size=50), max_size=4))
     @property_settings
     def test_random_bytes_raise_only_hpack_errors_and_table_stays_bounded(self, blocks: list[bytes]) -> None:
@@ -213,6 +215,7 @@ class TooLargeTests(SynchronousTestCase):
 class AgreementTests(SynchronousTestCase):
     """The codec interoperates with the hpack library."""
 
+    @extended
     @given(st.lists(st.tuples(header_lists, st.booleans(), st.sampled_from([None, 0, 60, 200, 4096]))))
     @property_settings
     def test_decoder_reads_header_blocks_encoded_by_the_hpack_library(
@@ -232,6 +235,7 @@ class AgreementTests(SynchronousTestCase):
             if (list(inner._dynamic_table), inner._table_capacity_bytes) != before:
                 self.assertTrue(ours.has_table_changed)
 
+    @extended
     @given(st.lists(header_lists, max_size=4))
     @property_settings
     def test_hpack_library_decodes_header_blocks_from_our_encoder(self, blocks: list[list[Header]]) -> None:

@@ -6,6 +6,7 @@ import hpack
 from hpack.hpack import encode_integer
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.protocols.http2.hpack import Decoder, HeaderBlockError, encode
 
 LIST_BYTES_MAX = 1 << 24
@@ -72,6 +73,7 @@ class ReferenceTests(SynchronousTestCase):
         self.assertTrue(expected == actual, context)
         return actual
 
+    @extended
     def test_decoders_agree_on_generated_blocks_and_the_resulting_table(self):
         full_table = b"".join(b"\x40\x00\x01%c" % number for number in range(124))
         accepted = 0

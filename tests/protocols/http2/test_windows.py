@@ -15,6 +15,7 @@ from tests.protocols.client import (
 )
 from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import ENDED, OK, OPENED, Case
+from tests.tiers import extended
 from twistedetcd.protocols.http2.framing import (
     CONNECTION_RECEIVE_WINDOW,
     DATA,
@@ -142,6 +143,7 @@ class SendingWindowTests(Case):
         self.assertEqual((content, True), (responses[1].body, responses[1].ended))
         self.assertEqual(({}, 0), (self.server.streams, self.server.queued_response_bytes))
 
+    @extended
     def test_per_frame_window_updates_do_not_fragment_responses(self) -> None:
         parts = [bytes(5), bytes(29), *[bytes(15_000)] * 300, bytes(17)]
         for stream_id in range(1, 101, 2):

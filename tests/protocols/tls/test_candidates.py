@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.protocols.tls.handshake import TLSHarness
+from tests.tiers import extended
 from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions, callbacks, contexts
 
 HOSTS = ["localhost"]
@@ -32,6 +33,7 @@ def reissue(ca, signer=None, is_ca=True, days=30, path_length=None, extension=No
     Path(ca.ca_file).write_bytes(ca.certificate.public_bytes(Encoding.PEM))
 
 
+@extended
 class SameNameTests(SynchronousTestCase):
     """Each case runs in both directions, with both TLS versions and both orders of the CA file."""
 

@@ -19,6 +19,7 @@ from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.logs import captured_logs
 from tests.protocols.tls.handshake import TLSHarness
 from tests.protocols.tls.support import TLSCase
+from tests.tiers import extended
 from twistedetcd.protocols.tls import chains, system_cas
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSFileError, TLSOptions
 
@@ -301,6 +302,7 @@ class RefusedClientTests(TLSCase):
 class AlertTests(TLSCase):
     """A rejected client receives the same TLS alert that etcd sends."""
 
+    @extended
     def test_each_rejection_reason_sends_the_same_alert_as_etcd(self) -> None:
         untrusted_cas = Authority(self.mktemp(), "other"), Authority(self.mktemp())
         revoked = self.authority.issue("revoked", ["a"])

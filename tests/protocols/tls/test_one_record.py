@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.tls.record_peer import ALERT, DATA, HANDSHAKE, UNLIMITED, Session
 from tests.protocols.tls.support import TLSCase
+from tests.tiers import extended
 from twistedetcd.protocols.tls.handshakes import UnbufferedTLSTransport
 from twistedetcd.protocols.tls.one_record import RecordBoundaries
 from twistedetcd.protocols.writing import write_and_flush
@@ -218,6 +219,7 @@ class OneRecordTests(TLSCase):
             if general != fast:
                 self.fail(f"seed {seed}, step {step}: {general!r:.300} became {fast!r:.300}")
 
+    @extended
     def test_random_traffic_and_each_ending_have_the_effects_of_the_general_path(self):
         orders = permutations((Scenario.read_after_end, Scenario.write))
         cases = product(orders, Scenario.ENDINGS, VERSIONS, (False, True))
@@ -238,6 +240,7 @@ class OneRecordTests(TLSCase):
 
             self.assert_paths_agree(run, version, is_client, seed)
 
+    @extended
     def test_records_that_are_split_at_any_two_positions_are_delivered_as_soon_as_they_are_complete(self):
         for version in VERSIONS:
             session = self.session(version, is_client=True).handshake()

@@ -6,6 +6,7 @@ from OpenSSL import SSL
 
 from tests.protocols.tls.handshake import TLSHarness
 from tests.protocols.tls.support import TLSCase
+from tests.tiers import extended
 
 
 class BatchReadingTests(TLSCase):
@@ -27,6 +28,7 @@ class BatchReadingTests(TLSCase):
         server.transport.dataReceived(self.encrypt(client, b"d"))
         self.assertEqual([b"abc", b"d"], calls)
 
+    @extended
     def test_data_and_its_end_are_those_of_reading_record_by_record(self):
         """For each size of record and read, each cut of the input, a close_notify and a corrupt record."""
 

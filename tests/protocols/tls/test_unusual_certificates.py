@@ -36,6 +36,7 @@ from tests.protocols.tls.comparison.cases import (
 )
 from tests.protocols.tls.comparison.verdicts import presenting_context, shake_hands
 from tests.protocols.tls.handshake import TLSHarness
+from tests.tiers import extended
 from twistedetcd.config import parse
 from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions, der
 from twistedetcd.protocols.tls.certificates import common_name, read_certificates
@@ -95,6 +96,7 @@ class ParsingTests(ChainCase):
         for long_tag_or_indefinite in ("1f1f00", "30800000"):
             self.assertRaises(ValueError, der.read, bytes.fromhex(long_tag_or_indefinite))
 
+    @extended
     def test_damaged_certificate_raises_only_value_error(self):
         random, cases, outcomes = Random(1), all_cases(), set()
         for title in (
@@ -122,6 +124,7 @@ class ParsingTests(ChainCase):
         [line] = map(formatEvent, logged)
         self.assertRegex(line, r"etcd rejects; reissue it: the certificate of CN=logged\?once.* key type")
 
+    @extended
     def test_server_key_without_signature_usage_works_except_for_ecdsa_in_tls_1_2(self):
         """OpenSSL offers no way around the exception, which is a documented difference from etcd."""
         case = BASE.changed("leaf", ku=ENCIPHERMENT)
@@ -130,6 +133,7 @@ class ParsingTests(ChainCase):
         self.assertIn("no cipher suite", self.connect(case, max_version="TLS1.2"))
 
 
+@extended
 class RevocationTests(ChainCase):
     def crl_file(self, issuer, serial):
         name, time = x509.Name.from_rfc4514_string(f"CN={issuer},OU=unit"), datetime(2000, 1, 1, tzinfo=UTC)
@@ -200,6 +204,7 @@ class SecondHandshakeTests(SynchronousTestCase):
 
 
 class LargeHandshakeTests(ChainCase):
+    @extended
     def test_certificates_of_over_32_kib_are_sent_in_both_directions(self):
         case = BASE.changed("leaf", sans=sans(*HOSTS, *[dns(b"x" * 50)] * 1400))
         for version in ("TLS1.2", "TLS1.3"):

@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.backends.berkeleydb import BerkeleyDBFactory
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
@@ -70,6 +71,7 @@ class MemoryScanTests(SynchronousTestCase):
         for seed in self.seeds:
             self.assertTrue(self.scan_while_writing(Random(seed)).is_intact, seed)
 
+    @extended
     def test_changed_lost_or_added_record_is_found_even_if_it_is_overwritten_meanwhile(self):
         for seed in self.seeds:
             random = Random(seed)

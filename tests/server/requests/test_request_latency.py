@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from tests.server.harness import Client, HeldWAL, MemberHarness
+from tests.tiers import extended
 from twistedetcd.apply.request import TXN
 from twistedetcd.apply.txn import unpack_txn
 from twistedetcd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
@@ -76,6 +77,7 @@ class SlowRequestLogTests(SynchronousTestCase):
         self.assertIn('{"key": "p"}', lines[0])
         self.assertIn('{"key": "r"}', lines[1])
 
+    @extended
     def test_timeouts_during_an_outage_are_logged_at_first_and_then_rarely(self) -> None:
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
         self.patch(self.running.node.reads, "_request_read_index", lambda context: None)

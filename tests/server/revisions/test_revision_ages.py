@@ -7,6 +7,7 @@ from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.server.revisions import revision_ages, revision_times
 from twistedetcd.server.revisions.revision_ages import RevisionAges, SavedAges
@@ -74,6 +75,7 @@ class RevisionAgeTests(SynchronousTestCase):
         self.assertIsNone(self.file)
         self.assert_age(8 * HOUR + 60, at_most=8 * HOUR + 60)
 
+    @extended
     def test_ages_reach_further_back_than_the_revision_times_in_bounded_space(self):
         self.patch(revision_ages, "SAVE_INTERVAL_SECONDS", DAY / 4)  # Saving every sample would be slow.
         self.write(20_000, 600)
@@ -91,6 +93,7 @@ class RevisionAgeTests(SynchronousTestCase):
         self.wait(10)
         self.assertEqual(self.ages.revision_of_age(10), 100)
 
+    @extended
     def test_clock_steps_never_make_a_revision_older(self):
         for seed in range(30):
             self.setUp()

@@ -10,6 +10,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
@@ -187,6 +188,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         self.assertEqual([1], [voter.id for voter in after.voters])
         self.assertEqual([], after.learners)
 
+    @extended
     @settings(derandomize=True, deadline=None, max_examples=200)
     @given(
         st.sampled_from(

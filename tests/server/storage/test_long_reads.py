@@ -7,6 +7,7 @@ from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, db
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
@@ -115,6 +116,7 @@ class LMDBTests(EndingTestsMixin, SynchronousTestCase):
     open_backend = LMDBBackend
 
 
+@extended
 class BerkeleyDBTests(EndingTestsMixin, SynchronousTestCase):
     open_backend = BerkeleyDBBackend
     skip = "needs berkeleydb" if db is None else None

@@ -5,6 +5,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.snap.test_record_stream import content
+from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.schema import KEY
@@ -17,6 +18,7 @@ class StoreCopyTests(SynchronousTestCase):
         self.patch(store_copy, "COPY_BATCH_KEYS_MAX", 5)
         self.source, self.target = MemoryBackend(), MemoryBackend()
 
+    @extended
     def test_copy_equals_the_store_whatever_is_written_between_its_parts(self):
         for seed in range(200):
             random, source, target = Random(seed), MemoryBackend(), MemoryBackend()

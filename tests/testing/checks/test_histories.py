@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.testing.checks.mutations import SEEDS, world
 from tests.testing.checks.world import World
-from tests.tiers import LONG
+from tests.tiers import LONG, extended
 from twistedetcd.testing.checks import Change, Rule, Violation, Witness, check
 from twistedetcd.testing.checks.model import ReferenceModel
 
@@ -20,6 +20,7 @@ def descriptions(violations: list[Violation]) -> list[str]:
 class HistoryTests(SynchronousTestCase):
     """Random clients, delays, unknown outcomes, compactions, leases, locks, and watches that break."""
 
+    @extended
     def test_checker_finds_no_violations_in_histories_from_a_correct_cluster(self) -> None:
         unknown = resumed = compacted = expired = 0
         for seed in [*SEEDS, *MORE_SEEDS]:
@@ -43,6 +44,7 @@ class HistoryTests(SynchronousTestCase):
         for reached in (unknown, resumed, compacted, expired):
             self.assertGreater(reached, 100 if LONG else 50)
 
+    @extended
     def test_valid_histories_pass_with_a_partial_or_missing_server_change_log(self) -> None:
         for seed in SEEDS[:20]:
             simulated = world(seed)
@@ -58,6 +60,7 @@ class HistoryTests(SynchronousTestCase):
                     [], descriptions(check(simulated.history, witness, terms=simulated.terms)), seed
                 )
 
+    @extended
     def test_long_valid_history_has_no_violations(self) -> None:
         simulated = World(1000, calls=1000).run()
         self.assertEqual(

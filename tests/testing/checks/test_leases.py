@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.testing.checks.mutations import Case, MutationCase, at_revision, first, replace_record
 from tests.testing.checks.world import GRACE, TTL
+from tests.tiers import extended
 from twistedetcd.errors import Code, LeaseNotFoundError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import (
@@ -56,6 +57,7 @@ def with_change(case: Case, change: Change) -> Case:
     return case._replace(changes=changes)
 
 
+@extended
 class LeaseExpiryTests(MutationCase):
     """Lease violations injected into random histories."""
 

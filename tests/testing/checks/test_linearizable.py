@@ -15,6 +15,7 @@ from tests.testing.checks.mutations import (
     put_event,
     replace_record,
 )
+from tests.tiers import extended
 from twistedetcd.errors import CompactedError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import (
@@ -267,6 +268,7 @@ class ReadTests(MutationCase):
 
         self.assertCaught(Rule.ANSWER, mutate)
 
+    @extended
     def test_wrong_record_or_count_in_a_range_response_is_detected(self) -> None:
 
         def wrong(read: Operation, kind: int) -> RangeResponse:

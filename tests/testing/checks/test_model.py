@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness
 from tests.testing.checks.requests import Requests
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import (
@@ -61,6 +62,7 @@ def random_request(random: Random, requests: Requests, model: ReferenceModel) ->
 class ModelTests(SynchronousTestCase):
     """The store and the model return the same responses and errors."""
 
+    @extended
     def test_model_matches_the_store_after_every_request(self) -> None:
         refused = 0
         for seed in range(15):
@@ -78,6 +80,7 @@ class ModelTests(SynchronousTestCase):
                 self.assertEqual([item.SerializeToString() for item in everything], records)
         self.assertTrue(refused)
 
+    @extended
     def test_model_range_matches_a_range_in_a_store_transaction(self) -> None:
         for seed in range(15):
             random = Random(seed)

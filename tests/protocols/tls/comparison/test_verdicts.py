@@ -91,6 +91,7 @@ class VerdictTests(SynchronousTestCase):
         combined = [title for title in all_cases() if " + " in title]
         self.assertEqual([], self.disagreements(combined, ROLES if LONG else "Cc"))
 
+    @extended
     def test_verdicts_are_the_same_without_the_private_pyopenssl_api(self):
         self.patch(callbacks, "lib", None)
         titles = [title for title in all_cases() if "twin" not in title]
