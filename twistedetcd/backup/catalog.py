@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
 from hashlib import sha256
-from itertools import pairwise
 
 from twistedetcd.backup.names import (
     AGE_MAGIC,
@@ -60,6 +59,7 @@ class Timeline:
         self._backup_target = target
         self.directory = directory
         self.id = directory.rstrip("/").rpartition("/")[2] or "."
+        # The directory is ROOT/CLUSTER/MEMBER/TIMELINE/, or only the end of that path.
         self.cluster_id, self.member_id = ["-", "-", *directory.split("/")[:-2]][-2:]
         self.key_id = parse_key_id(directory)
         self.file_names = set(names)
@@ -67,14 +67,9 @@ class Timeline:
         self.is_copy = False
         self.all_segments = parse_segment_names(self.file_names)
         self.segments = _path_to(self.all_segments, last_segment)
-        chains = _split_at_missing_segments(self.segments)
-        chain_by_digest = {file.snapshot_digest: chain for chain in chains for file in chain}
-        chain_by_digest[""] = chains[0]  # for the snapshots of format 1
-        self._chain_by_snapshot = {
-            snapshot: chain_by_digest[snapshot.name_digest]
-            for snapshot in parse_snapshot_names(self.file_names)
-            if snapshot.name_digest in chain_by_digest and snapshot.name + CHECKSUM_SUFFIX in self.file_names
-        }
+        self._chain_by_snapshot = _find_chains_of_snapshots(self.segments, self.file_names)
+        # On an idle cluster, snapshots have the same index.  The segments that link them give their order,
+        # and those of format 1, which have no link, come first.
         position_by_digest = {file.snapshot_digest: at for at, file in enumerate(self.segments)} | {"": -1}
         self.snapshots = sorted(
             self._chain_by_snapshot, key=lambda one: (one.last_index, position_by_digest[one.name_digest])
@@ -87,7 +82,8 @@ class Timeline:
     def target_root(self) -> str | None:
         """The directory that the writer had as its target; ``None`` if the source is below that."""
         parts = self.directory.split("/")[:-1]
-        return "".join(f"{part}/" for part in parts[:-3]) if len(parts) >= 3 else None
+        depth = 3  # CLUSTER/MEMBER/TIMELINE
+        return "".join(f"{part}/" for part in parts[:-depth]) if len(parts) >= depth else None
 
     @property
     def missing_key(self) -> str:
@@ -145,6 +141,7 @@ class Timeline:
 
     def check_no_later_snapshot(self) -> None:
         """Raise `BackupError` if a snapshot that no segment refers to shows that the chain ends too early."""
+        # A snapshot of format 1 has an empty digest, and needs no link.
         linked = {"", *(file.snapshot_digest for file in self.all_segments)}
         for one in reversed(parse_snapshot_names(self.file_names)):
             is_verified = one.name + CHECKSUM_SUFFIX in self.file_names
@@ -157,16 +154,24 @@ class Timeline:
     def check_no_lost_segment(self, snapshot: SnapshotFile) -> None:
         """Raise `BackupError` if the replay from a snapshot ends because a file was lost."""
         chain, index = self._chain_by_snapshot[snapshot], self.last_reachable_index(snapshot)
-        if not chain or not chain[-1].sequence:
+        if not chain or chain[-1].is_format_1:
             self._check_no_lost_format_1_segment(chain, index)
-        if len(self.segments) > (end := self.segments.index(chain[-1]) + 1 if chain else 0):
-            successor = self.segments[end]
+        # A chain ends before the end of the path only where a segment is missing.
+        chain_end = self.segments.index(chain[-1]) + 1 if chain else 0
+        if chain_end < len(self.segments):
+            successor = self.segments[chain_end]
             raise BackupError(
                 f"segment {successor.sequence - 1} of {self.directory}, whose name ends with "
                 f"{successor.previous_digest}.log, is missing from the backup"
             )
 
     def _check_no_lost_format_1_segment(self, chain: Sequence[SegmentFile], index: int) -> None:
+        """
+        Raise `BackupError` if another file names a segment that reaches past ``index``, but is missing.
+
+        In format 1, only the header of its successor names a segment, and only the pointer file names the
+        last.
+        """
         name = ""
         if following := next((file for file in chain if file.last_index > index), None):
             name = self.read_segment(following).format_1_previous_name
@@ -179,6 +184,7 @@ class Timeline:
     def read_entries(self, after_index: int, last_index: int) -> Iterator[tuple[Entry, int]]:
         """Yield the archived entries in a range of indexes, each with the time at which it was learned."""
         for file in self.segments:
+            # Segments may overlap, so only the part of the range that is still to be yielded counts.
             if max(after_index + 1, file.first_index) <= min(last_index, file.last_index):
                 segment = self.read_segment(file).without_entries_through(after_index)
                 for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
@@ -193,9 +199,9 @@ class Timeline:
             segment = decode_segment(content)
         except ValueError as error:
             raise BackupError(f"{self.directory}{file.name} {error}") from error
-        if (segment.first_index, segment.last_index) != (file.first_index, file.last_index) or (
-            file.sequence and file.compute_digest(content) != file.digest
-        ):
+        has_named_indexes = (segment.first_index, segment.last_index) == (file.first_index, file.last_index)
+        has_named_digest = file.is_format_1 or file.compute_digest(content) == file.digest
+        if not (has_named_indexes and has_named_digest):
             raise BackupError(f"{self.directory}{file.name} is damaged: its content does not match its name")
         return segment
 
@@ -206,6 +212,8 @@ class Timeline:
             digest.update(chunk)
             yield chunk
         actual = digest.hexdigest()
+        # The checksum file has the digest and then the file's name.  The name has only the start of the
+        # digest.
         if check and not (expected.startswith(actual.encode()) and actual.startswith(file.digest)):
             raise BackupError(f"{self.directory}{file.name} is damaged: its checksum does not match")
 
@@ -235,30 +243,48 @@ class Timeline:
             raise BackupError(f"{self.directory}{name} is unreadable: {error.strerror or error}") from error
 
 
+def _find_chains_of_snapshots(
+    path: Sequence[SegmentFile], file_names: set[str]
+) -> dict[SnapshotFile, list[SegmentFile]]:
+    """Return each verified snapshot that a path links, with the unbroken chain that has its link."""
+    chains = _split_at_missing_segments(path)
+    chain_by_digest = {file.snapshot_digest: chain for chain in chains for file in chain}
+    chain_by_digest[""] = chains[0]  # for the snapshots of format 1
+    return {
+        snapshot: chain_by_digest[snapshot.name_digest]
+        for snapshot in parse_snapshot_names(file_names)
+        if snapshot.name_digest in chain_by_digest and snapshot.name + CHECKSUM_SUFFIX in file_names
+    }
+
+
 def _path_to(segments: Sequence[SegmentFile], last: SegmentFile | None) -> list[SegmentFile]:
     """Return a segment and its predecessors, oldest first.  Past a missing one, continue with the newest."""
-    linked = [file for file in segments if file.sequence]
+    linked = [file for file in segments if not file.is_format_1]
     by_digest = {file.digest: file for file in linked}
     path: list[SegmentFile] = []
     file = last or (linked[-1] if linked else None)
     while file is not None:
         path.append(file)
         previous = by_digest.get(file.previous_digest)
-        if previous is None or previous.sequence != file.sequence - 1:
+        is_predecessor_missing = previous is None or previous.sequence != file.sequence - 1
+        if is_predecessor_missing:
             older_count = bisect_left(linked, file.sequence, key=lambda one: one.sequence)
             previous = linked[older_count - 1] if older_count else None
         file = previous
-    return [file for file in segments if not file.sequence] + path[::-1]
+    # The names of format 1 have no links, so those segments precede every path.
+    return [file for file in segments if file.is_format_1] + path[::-1]
 
 
 def _split_at_missing_segments(path: Sequence[SegmentFile]) -> list[list[SegmentFile]]:
     """Split a path into unbroken chains.  The first one, which may be empty, has the segments of format 1."""
-    chains = [[file for file in path if not file.sequence]]
-    for previous, file in pairwise([None, *path[len(chains[0]) :]]):
-        assert file is not None
-        if file.sequence > 1 and (previous is None or previous.digest != file.previous_digest):
+    chains = [[file for file in path if file.is_format_1]]
+    previous_digest = None
+    for file in path[len(chains[0]) :]:
+        # Segment 1 names no predecessor.  It continues the segments of format 1, if there are any.
+        if file.sequence > 1 and file.previous_digest != previous_digest:
             chains.append([])
         chains[-1].append(file)
+        previous_digest = file.digest
     return chains
 
 
@@ -275,8 +301,7 @@ def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = Fal
     timelines = []
     for directory, names in sorted(names_by_directory.items()):
         timeline = Timeline(target, directory, names)
-        sequences = [file.sequence for file in timeline.segments if file.sequence]
-        if sequences and sequences[-1] - sequences[0] >= len(sequences):
+        if _skips_a_sequence_number(timeline.segments):
             # A listing that runs beside an upload can have a segment without its predecessor.
             timeline = Timeline(target, directory, target.names(directory))
         if timeline.snapshots or timeline.segments or (is_unlinked_kept and timeline.unlinked_snapshots):
@@ -285,18 +310,26 @@ def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = Fal
     return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)
 
 
+def _skips_a_sequence_number(path: Sequence[SegmentFile]) -> bool:
+    sequences = [file.sequence for file in path if not file.is_format_1]
+    return bool(sequences) and sequences[-1] - sequences[0] + 1 > len(sequences)
+
+
 def _mark_copies(timelines: Sequence[Timeline]) -> None:
+    """Set `Timeline.is_copy`.  The original is the one nearest to the root, and among those the longest."""
     directory_by_id: dict[str, str] = {}
     depth_by_cluster: dict[str, int] = {}
     for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):
         depth = one.directory.count("/")
-        is_nested = depth_by_cluster.setdefault(one.cluster_id, depth) < depth
-        one.is_copy = directory_by_id.setdefault(one.id, one.directory) != one.directory or is_nested
+        original_depth = depth_by_cluster.setdefault(one.cluster_id, depth)
+        original_directory = directory_by_id.setdefault(one.id, one.directory)
+        one.is_copy = one.directory != original_directory or depth > original_depth
 
 
 def _other_writers_branches(target: Target, main: Timeline) -> Iterator[Timeline]:
     """Yield the branches of a directory that have entries which contradict or extend its main path."""
     seen = set(main.segments)
+    # Newest first, so that the first segment that is not on a known path is the end of its branch.
     for last in reversed(main.all_segments):
         if last not in seen:
             branch = Timeline(target, main.directory, main.file_names, last)
@@ -308,6 +341,7 @@ def _other_writers_branches(target: Target, main: Timeline) -> Iterator[Timeline
 
 
 def _agrees_with_timeline(timeline: Timeline, file: SegmentFile) -> bool:
+    """Return whether a segment only repeats entries of a timeline, as an upload that completed late does."""
     if file.last_index > timeline.last_index:
         return False
     try:

@@ -33,6 +33,7 @@ class QuorumConfirmation:
             sent_at = tracker.read_clocks()
             await member.reads.wait_for_read_index(for_learners=True)
             if samples is None and tracker.has_undated_changes:
+                # The leader's samples can date those changes.  The next read, not this one, opens the span.
                 samples = await self._fetch_leader_samples()
                 # After --force-new-cluster, the index can have revisions that were discarded.
                 samples = [one for one in samples if one.revision <= member.store.revision]

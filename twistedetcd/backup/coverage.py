@@ -11,13 +11,14 @@ from typing import NamedTuple
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.names import SegmentFile, SnapshotFile
 from twistedetcd.backup.records import HistoryRecord
+from twistedetcd.backup.segments import Segment
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.errors import BackupError, BackupKeyError
 from twistedetcd.server.revisions.revision_times import SAMPLE_INTERVAL_SECONDS, SAMPLE_RESOLUTION_MS
 
 UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 MILLISECOND = timedelta(milliseconds=1)
-_SAMPLE_VALIDITY_MS = round(3000 * SAMPLE_INTERVAL_SECONDS)
+_SAMPLE_VALIDITY_MS = round(3 * SAMPLE_INTERVAL_SECONDS * 1000)
 """How long the state may be taken from one of the leader's samples.  It outlasts the next two."""
 
 Interval = tuple[int, int]
@@ -86,6 +87,7 @@ class Coverage:
     @property
     def window_seconds(self) -> float:
         """The retention window that the writer recorded last; 0 if that is unknown."""
+        # A damaged record may be the newest one.
         if not self.records or len(self.records) < len(self.timeline.record_names):
             return 0
         newest = self.records[-1]
@@ -101,15 +103,17 @@ class Coverage:
     def periods(self) -> list[DatedPeriod]:
         """The dated periods, in log order.  They overlap only where the clock was set back."""
         periods = list(self._format_1_periods())
-        inferred: set[DatedPeriod] = set()
+        inferred: set[DatedPeriod] = set()  # the periods between spans, which the member did not observe
         for span in self._read_time_spans():
-            if periods and span.start_ms < periods[-1].end_ms:
+            previous = periods[-1] if periods else None
+            if previous and span.start_ms < previous.end_ms:
                 # The clock was set back, so what looked like a long wait may have been a step forward.
                 periods = [one for one in periods if one.end_ms < span.start_ms or one not in inferred]
-            elif periods and periods[-1].end_index <= span.start_index:
-                previous = periods[-1]
-                periods += (between := list(self._periods_between(previous, span)))
+            elif previous and previous.end_index <= span.start_index:
+                between = list(self._periods_between(previous, span))
+                periods += between
                 inferred.update(between)
+                # A span that continues another begins in its last millisecond, but periods must not overlap.
                 span = span._replace(start_ms=max(span.start_ms, previous.end_ms + 1))
             # A span that has become empty still marks how far the log was confirmed.
             periods.append(DatedPeriod(span.start_ms, span.end_ms, span.start_index, span.end_index))
@@ -118,9 +122,11 @@ class Coverage:
     @property
     def end_ms(self) -> int:
         """The last time at which the backup was known to be complete, or 0."""
-        last_index = self.ranges[-1].last_index if self.ranges else -1
-        ends = [period.end_ms for period in self.periods if period.end_index <= last_index]
-        return ends[-1] if ends else self.ranges[-1].snapshots[-1].time_ms if self.ranges else 0
+        if not self.ranges:
+            return 0
+        newest = self.ranges[-1]
+        ends = [period.end_ms for period in self.periods if period.end_index <= newest.last_index]
+        return ends[-1] if ends else newest.snapshots[-1].time_ms
 
     @property
     def highest_revision(self) -> int:
@@ -129,6 +135,7 @@ class Coverage:
 
     def is_entry_dated(self, index: int) -> bool:
         """Return whether the member learned of an entry's commit promptly, as far as the backup tells."""
+        # A period with a revision comes from the leader's samples, not from the member's own clock.
         return any(one.start_index < index <= one.end_index and not one.revision for one in self.periods)
 
     @cached_property
@@ -138,6 +145,7 @@ class Coverage:
         while snapshots:
             last_index, revision = self.last_reachable_state(snapshots[0])
             covered: list[SnapshotFile] = []
+            # A snapshot that the range reaches belongs to it, and a replay from there may reach further.
             while snapshots and snapshots[0].last_index <= last_index:
                 covered.append(snapshots.pop(0))
                 last_index, revision = max((last_index, revision), self.last_reachable_state(covered[-1]))
@@ -150,62 +158,71 @@ class Coverage:
     def last_reachable_state(self, snapshot: SnapshotFile) -> tuple[int, int]:
         """Return the last index and revision that a replay from a snapshot can reach."""
         for file in reversed(self.timeline.segments_after(snapshot)):
-            if file.sequence:
+            if not file.is_format_1:
                 return file.last_index, file.revision
-            if (end := self._format_1_segment_end(file)) is not None:
-                return file.last_index, end[0]
+            if (segment := self._read_usable_segment(file)) is not None:  # Its name has no revision.
+                return file.last_index, segment.revision
         return snapshot.last_index, snapshot.revision
 
-    def _format_1_segment_end(self, file: SegmentFile) -> tuple[int, int] | None:
-        """Return the revision and the time at the end of a segment, or ``None`` if it is unusable."""
+    def _read_usable_segment(self, file: SegmentFile) -> Segment | None:
+        """Return a segment, or report it and return ``None`` if it is unusable."""
         try:
-            segment = self.timeline.read_segment(file)
+            return self.timeline.read_segment(file)
         except BackupError as error:
             self._report_unusable(error)
             return None
-        return segment.revision, segment.times_ms[-1]
 
     def _format_1_periods(self) -> Iterator[DatedPeriod]:
-        snapshots = [one for one in self.timeline.snapshots if not one.digest]
+        """Format 1 has no spans, so a period lasts from a snapshot to the next, or to the end of its log."""
+        snapshots = [one for one in self.timeline.snapshots if one.is_format_1]
         for snapshot, following in zip_longest(snapshots, snapshots[1:]):
-            files = [file for file in self.timeline.segments_after(snapshot) if not file.sequence]
-            end_ms, end_index = snapshot.time_ms, files[-1].last_index if files else snapshot.last_index
+            files = [file for file in self.timeline.segments_after(snapshot) if file.is_format_1]
+            end_ms = snapshot.time_ms
+            end_index = files[-1].last_index if files else snapshot.last_index
             if following is not None and following.last_index <= end_index:
                 end_ms, end_index = following.time_ms - 1, following.last_index
-            elif files and (end := self._format_1_segment_end(files[-1])) is not None:
-                end_ms = max(end_ms, end[1])
+            elif files and (last_segment := self._read_usable_segment(files[-1])) is not None:
+                end_ms = max(end_ms, last_segment.times_ms[-1])
             yield DatedPeriod(snapshot.time_ms, end_ms, snapshot.last_index, end_index, is_confirmed=False)
 
     def _read_time_spans(self) -> Iterator[TimeSpan]:
+        """Yield all spans in log order.  A segment is read only if its name does not describe them."""
         for file in self.timeline.segments:
             if file.time_span_ms is not None:
                 yield TimeSpan.continuation(*file.time_span_ms, file.first_index - 1, file.last_index)
-            elif file.sequence and not file.snapshot_digest:
-                try:
-                    yield from self.timeline.read_segment(file).time_spans
-                except BackupError as error:
-                    self._report_unusable(error)
+            elif file.is_format_1 or file.snapshot_digest:
+                continue  # Neither format 1 nor the link of a snapshot has spans.
+            elif (segment := self._read_usable_segment(file)) is not None:
+                yield from segment.time_spans
 
     def _periods_between(self, previous: DatedPeriod, span: TimeSpan) -> Iterator[DatedPeriod]:
         """Yield what is known about a time in which the member was down, cut off or lagging."""
         start_ms, end_ms, index = previous.end_ms + 1, span.start_ms - 1, previous.end_index
         if start_ms > end_ms:
             return
-        if span.change_index <= index:
+        has_state_changed = span.change_index > index
+        if has_state_changed:
+            yield from self._periods_from_leader_samples(span, index, start_ms, end_ms)
+        else:
             yield DatedPeriod(start_ms, end_ms, index, index)
-            return
+
+    def _periods_from_leader_samples(
+        self, span: TimeSpan, index: int, start_ms: int, end_ms: int
+    ) -> Iterator[DatedPeriod]:
+        """Yield a period for each sample that shows the state after ``index``, between the two times."""
         known_revision = max(
             (one.revision for one in self.timeline.segments if one.last_index <= index), default=0
         )
-        samples = span.leader_samples
+        samples, have_only_keys_changed = span.leader_samples, span.non_key_change_index <= index
         for at, sample in enumerate(samples):
             # If leases or users changed too, a revision identifies the state only when it has just appeared.
-            if span.non_key_change_index <= index:
+            if have_only_keys_changed:
                 valid_from_ms = sample.last_seen_ms
-            elif at:
+            elif at > 0:
                 valid_from_ms = samples[at - 1].last_seen_ms
             else:
                 continue
+            # The leader truncates its times, so a revision is certain only one resolution step later.
             first_ms = max(start_ms, sample.first_seen_ms + SAMPLE_RESOLUTION_MS)
             last_ms = min(end_ms, valid_from_ms + _SAMPLE_VALIDITY_MS)
             if at + 1 < len(samples):
@@ -221,6 +238,7 @@ class Coverage:
             if period.start_index >= first_index:
                 yield period.start_ms, period.end_ms
             elif not period.revision:
+                # The range begins within this period, at the time when the member learned of its first entry.
                 try:
                     for _, time_ms in self.timeline.read_entries(first_index - 1, first_index):
                         yield max(time_ms, period.start_ms), period.end_ms
@@ -230,9 +248,12 @@ class Coverage:
     @cached_property
     def ambiguous_times(self) -> list[Interval]:
         """The times that the clock showed before it was set back, and so may have shown again."""
-        ambiguous, later_start_ms = [], None
+        ambiguous = []
+        later_start_ms = None  # the earliest start among the periods that follow in the log
         for period in reversed(self.periods):
             if later_start_ms is not None:
+                # This interval is empty, and `_merge` drops it, unless a later period starts before this one
+                # ends.
                 ambiguous.append((max(period.start_ms, later_start_ms), period.end_ms))
             later_start_ms = (
                 period.start_ms if later_start_ms is None else min(later_start_ms, period.start_ms)
@@ -256,7 +277,8 @@ def subtract_intervals(intervals: Iterable[Interval], removed: Iterable[Interval
     remaining = _merge(intervals)
     for first, last in removed:
         before = [(start, min(end, first - 1)) for start, end in remaining]
-        remaining = _merge([*before, *((max(start, last + 1), end) for start, end in remaining)])
+        after = [(max(start, last + 1), end) for start, end in remaining]
+        remaining = _merge([*before, *after])
     return remaining
 
 

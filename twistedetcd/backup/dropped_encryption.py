@@ -37,7 +37,9 @@ def choose_earlier_key(timelines: Sequence[EarlierTimeline]) -> str:
     The latest timeline decides, since encryption may have been turned off long ago.  Those of other clusters
     count only if none is ours: a restore from a snapshot file onto new hosts keeps no link to its source.
     """
-    return max(timelines).key_id if timelines else ""
+    if not timelines:
+        return ""
+    return max(timelines, key=lambda one: (one.is_ours, one.last_activity_ms, one.key_id)).key_id
 
 
 def find_earlier_key(config: Config, target: Target, history: History) -> str:
@@ -45,12 +47,13 @@ def find_earlier_key(config: Config, target: Target, history: History) -> str:
     timelines, earlier = find_timelines(target), []
     if not any(one.key_id for one in timelines):
         return ""
-    for coverage in (Coverage(one, lambda _: None) for one in timelines):
+    for timeline in timelines:
+        coverage = Coverage(timeline, warn=lambda _: None)
         if coverage.records and (record := coverage.records[-1]).history_id != history.id:
-            is_ours = record.history_id in history.ancestor_ids or record.belongs_to(
-                config.initial_cluster_token, config.configured_seed_urls
-            )
-            earlier.append(EarlierTimeline(is_ours, coverage.last_activity_ms, coverage.timeline.key_id))
+            is_ancestor = record.history_id in history.ancestor_ids
+            has_our_seeds = record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
+            is_ours = is_ancestor or has_our_seeds
+            earlier.append(EarlierTimeline(is_ours, coverage.last_activity_ms, timeline.key_id))
     return choose_earlier_key(earlier)
 
 

@@ -42,6 +42,7 @@ class BackupHistory(NamedTuple):
     def lineage_ids(self) -> tuple[str, ...]:
         """The ``ancestor_ids`` of a history that is restored from this one."""
         records = sorted(self.records, key=lambda one: one.time_ms, reverse=True)
+        # Its own IDs come before those of its ancestors, so that the limit drops the oldest.
         ids = [one.history_id for one in records] + [name for one in records for name in one.ancestor_ids]
         return tuple(dict.fromkeys(ids))[:ANCESTORS_MAX]
 
@@ -60,8 +61,9 @@ class BackupHistory(NamedTuple):
         """How many segments each timeline has received.  Its branches and copies count as one."""
         counts: dict[str, int] = {}
         for timeline in (one.timeline for one in self.timelines):
-            name = timeline.id.partition(".")[0]
-            counts[name] = max([counts.get(name, 0), *(file.sequence for file in timeline.all_segments[-1:])])
+            name = timeline.id.partition(".")[0]  # A branch has the ID of its timeline, with a suffix.
+            last_sequence = timeline.all_segments[-1].sequence if timeline.all_segments else 0
+            counts[name] = max(counts.get(name, 0), last_sequence)
         return counts
 
 
@@ -87,6 +89,9 @@ def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
 
 
 def _completeness(coverage: Coverage) -> tuple[int, int, bool]:
+    """
+    Rank a timeline: by the last index that it can restore, then by its end, and an original above a copy.
+    """
     last_index = coverage.ranges[-1].last_index if coverage.ranges else -1
     return last_index, coverage.end_ms, not coverage.timeline.is_copy
 
@@ -95,6 +100,8 @@ def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[st
     """Return all IDs of a timeline's history, which has several if two leaders have named it."""
     ids = {record.history_id for record in coverage.records}
     id_sets = [{record.history_id for record in one.records} for one in coverages]
+    # A timeline that has recorded two IDs shows that they are equivalent.  Follow such links until none adds
+    # an ID.
     while linked := [one for one in id_sets if one & ids and not one <= ids]:
         ids.update(*linked)
     return ids
@@ -108,12 +115,15 @@ class _Candidate:
 
     def belongs_to(self, group: Sequence[_Candidate]) -> bool:
         """Return whether this timeline is of the same history as a group of more complete ones."""
-        if self.ids and any(one.ids and one.ids != self.ids for one in group):
+        has_other_recorded_id = self.ids and any(one.ids and one.ids != self.ids for one in group)
+        if has_other_recorded_id:
             return False
+        # One contradiction keeps it out, but it needs evidence of a relation to only one timeline.
         is_related = False
         for other in group:
             shorter, longer = sorted((self, other), key=lambda one: one.timeline.last_index)
             is_continued = shorter._is_continued_by(longer)
+            # Requests decide if they can.  Revisions and times are the weaker evidence.
             if is_continued is False or (is_continued is None and shorter._contradicts(longer)):
                 return False
             is_same_timeline = self.timeline.id == other.timeline.id
@@ -125,7 +135,8 @@ class _Candidate:
         request, is_last = self._newest_request
         if request is None:
             return None
-        if request != longer._newest_request[0]:
+        longer_request, _ = longer._newest_request
+        if request != longer_request:
             try:
                 found = list(longer.timeline.read_entries(request.log_index - 1, request.log_index))
             except BackupError:
@@ -134,11 +145,14 @@ class _Candidate:
                 return None
             if request != last_request_fingerprint([entry for entry, _ in found]):
                 return False
+        # If a later request may be hidden, the timelines may have parted after this one.
         return True if is_last else None
 
     def _contradicts(self, longer: _Candidate) -> bool:
         """Return whether one of two timelines has a later revision or confirmed time at a lower index."""
-        if self.timeline.highest_revision > longer.timeline.highest_revision and longer.coverage.records:
+        has_later_revision = self.timeline.highest_revision > longer.timeline.highest_revision
+        # A timeline without records may be in format 1, whose segments have no revision in their names.
+        if has_later_revision and longer.coverage.records:
             return True
         # A rollback keeps the member's ID.  The timeline of a replaced member can look later too, if the
         # clocks were set back since, and must not become a second candidate for a restore.
@@ -150,15 +164,22 @@ class _Candidate:
             self.timeline.last_index, self.coverage.last_activity_ms
         ):
             return True
-        for last in self.coverage.periods[-1:]:
-            is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
-            if last.is_confirmed and is_later and last.end_index < longer.timeline.last_index:
-                return True
-        return any(
-            self._had_passed(first.start_index, first.start_ms - STALENESS_MS_MAX)
-            for first in longer.coverage.periods[:1]
-            if first.is_confirmed
-        )
+        return self._ends_later_with_shorter_log(longer) or self._had_passed_start_of(longer)
+
+    def _ends_later_with_shorter_log(self, longer: _Candidate) -> bool:
+        """Return whether a quorum confirmed this shorter log well after the other timeline had ended."""
+        if not self.coverage.periods:
+            return False
+        last = self.coverage.periods[-1]
+        is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
+        return last.is_confirmed and is_later and last.end_index < longer.timeline.last_index
+
+    def _had_passed_start_of(self, other: _Candidate) -> bool:
+        """Return whether this log had already been longer than the other was at its first confirmed time."""
+        if not other.coverage.periods:
+            return False
+        first = other.coverage.periods[0]
+        return first.is_confirmed and self._had_passed(first.start_index, first.start_ms - STALENESS_MS_MAX)
 
     def _had_passed(self, index: int, time_ms: int) -> bool:
         """Return whether the log was longer than ``index`` before a time."""
@@ -169,16 +190,17 @@ class _Candidate:
     @cached_property
     def _newest_request(self) -> tuple[RequestFingerprint | None, bool]:
         """The newest archived request, and whether no snapshot or gap can hide a later one."""
-        index, is_last = self.timeline.last_index, True
+        unsearched_index, is_last = self.timeline.last_index, True
         for file in reversed(self.timeline.segments):
             if file.snapshot_digest:
-                continue
-            is_last = is_last and file.last_index >= index
+                continue  # The link of a snapshot has no entries.
+            if file.last_index < unsearched_index:
+                is_last = False  # The entries in between are not archived.
             try:
                 segment = self.timeline.read_segment(file)
             except BackupError:
                 break
             if request := segment.last_request or last_request_fingerprint(segment.entries):
                 return request, is_last
-            index = file.first_index - 1
+            unsearched_index = file.first_index - 1
         return None, False

@@ -27,9 +27,9 @@ class HistoryRecorder:
         self._namer, self._environment, self.writer = namer, environment, writer
         window_seconds = RetentionPolicy(config.backup_interval_seconds, config.backup_keep).window_seconds
         self._settings = HistoryRecord(
-            "",
-            config.initial_cluster_token,
-            config.configured_seed_urls,
+            history_id="",  # `_build_record` adds the fields of the history, which can change.
+            token=config.initial_cluster_token,
+            seed_urls=config.configured_seed_urls,
             window_seconds=0 if environment.keys else window_seconds,
             encrypted_window_seconds=window_seconds if environment.keys else 0,
         )
@@ -47,6 +47,7 @@ class HistoryRecorder:
 
     async def update(self) -> None:
         """Write the record if it is due.  The timeline must be open."""
+        # The history can change, or the writer can find a divergence, during an upload.
         while self.is_due:
             self.report_divergence()
             if (record := self._build_record()) is not None:
@@ -54,6 +55,7 @@ class HistoryRecorder:
                 await self._environment.run_in_thread(partial(self.writer.add_record, record))
 
     def _build_record(self) -> HistoryRecord | None:
+        """Return the record without its time, or ``None`` while the history has no ID."""
         history = self._namer.history
         if not history.id:
             return None

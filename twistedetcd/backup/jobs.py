@@ -48,6 +48,7 @@ class RetryingJob:
         self._backoff_seconds = 0.0
 
     def start(self) -> None:
+        """Begin a run, unless one is in progress or the backoff has not ended."""
         if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
             self._start_time = self._monotonic_clock()
             self.current_run = run = Deferred[None]()  # first, because the work may call this again
@@ -59,14 +60,14 @@ class RetryingJob:
         if failure is None:
             self._backoff_seconds = 0.0
         elif not failure.check(CancelledError, StoppedError):
-            self._backoff_seconds = min(
-                2 * self._backoff_seconds or FIRST_RETRY_SECONDS, self._backoff_seconds_max
-            )
+            backoff_seconds = 2 * self._backoff_seconds if self.is_failing else FIRST_RETRY_SECONDS
+            self._backoff_seconds = min(backoff_seconds, self._backoff_seconds_max)
             self.next_attempt_time = self._monotonic_clock() + self._backoff_seconds
             self._on_failure(failure)
             drop_traceback(failure)  # Its frames hold the work, such as an encoded segment.
 
     def cancel(self) -> None:
+        """Cancel the current run, and let `start` begin no other until ``next_attempt_time`` is reset."""
         self.next_attempt_time = inf
         if self.current_run is not None:
             self.current_run.cancel()

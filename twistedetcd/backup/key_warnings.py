@@ -44,6 +44,7 @@ class KeyWarnings:
                 response.addErrback(lambda failure: failure.trap(EtcdError))
 
     def _handle_rpc(self, body: bytes) -> Deferred[bytes]:
+        """Note a peer's announcement.  One that is malformed, or not from a current peer, is ignored."""
         match = _match_announcement(body)
         if match and (peer := int(match[1], 16)) in self._member.clustering.peer_ids():
             expires_at = self._member.clock.seconds() + ANNOUNCEMENT_TTL_SECONDS
@@ -54,7 +55,8 @@ class KeyWarnings:
         """Yield the warnings.  Dropping a key may be intended, so that ends after ``reminder_seconds``."""
         now = self._member.clock.seconds()
         problem = "lacks that key" if self._key_ids else "has no key, and uploads its backup unencrypted"
-        if self._previous_key_id not in ("", *self._key_ids) and now < self._start_time + reminder_seconds:
+        lacks_previous_key = self._previous_key_id and self._previous_key_id not in self._key_ids
+        if lacks_previous_key and now < self._start_time + reminder_seconds:
             message = (
                 f"This member used to encrypt its backup with the key {self._previous_key_id}, but now "
                 f"{problem}. Unless you intend that, restart it with that key in --backup-key-file."

@@ -53,6 +53,7 @@ def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id:
     """List the target once, for both the rehearsal and the check of the member's chain."""
     timelines = find_timelines(target, is_unlinked_kept=True)
     facts = survey_timelines(config, target, timelines).facts
+    # Several histories have the caller's ID after a rollback of all members.
     counts = [one.upload_counts for one in facts.histories if history_id in one.ids]
     uploads = Counter[str]()
     for timeline in timelines:
@@ -61,6 +62,7 @@ def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id:
 
 
 def _chain_status(target: Target, end: ChainEnd, timelines: Sequence[Timeline]) -> ChainStatus:
+    """Check the path to ``end``, and not the timeline's newest one: uploads continue during a listing."""
     names = next((one.file_names for one in timelines if one.directory == end.directory), ())
     timeline, snapshot = Timeline(target, end.directory, names, end.last_segment), end.snapshot
     if snapshot is None or snapshot not in timeline.present_snapshots:

@@ -30,13 +30,19 @@ class MissingWritesCheck:
         # Clients may write past the backup's revision while the target is being listed.
         node = self._member.node
         is_own_term = node.is_leader and entry.term == node.raft.term
-        if self._start_revision is None and is_own_term and not entry.type and node.raft.is_sole_voter:
+        is_membership_change = bool(entry.type)
+        leads_alone = is_own_term and not is_membership_change and node.raft.is_sole_voter
+        if self._start_revision is None and leads_alone:
             self._start_revision = self._member.store.revision
 
     def compare(self, timelines: Sequence[Timeline]) -> None:
         """Compare with the target's other timelines.  The member must have caught up since their listing."""
-        member, start = self._member, self._start_revision
         latest_first = sorted(timelines, key=lambda one: one.highest_revision, reverse=True)
+        self._log_later_revisions(latest_first)
+        self._find_lost_writes(latest_first)
+
+    def _log_later_revisions(self, latest_first: Sequence[Timeline]) -> None:
+        member = self._member
         if latest_first and latest_first[0].highest_revision > member.store.revision:
             log_event(
                 self._log.warn,
@@ -47,6 +53,10 @@ class MissingWritesCheck:
                 backup_revision=latest_first[0].highest_revision,
                 revision=member.store.revision,
             )
+
+    def _find_lost_writes(self, latest_first: Sequence[Timeline]) -> None:
+        """Prepare the warning if this cluster's backup is past the revision at which the member started."""
+        member, start = self._member, self._start_revision
         # Another cluster may share the target, and the current peers have joined since the start.
         peer_ids = {f"{one:x}" for one in member.clustering.peer_ids()}
         own = (one for one in latest_first if one.cluster_id == f"{member.cluster_id:x}")

@@ -44,6 +44,11 @@ class SnapshotFile(NamedTuple):
     digest: str = ""
 
     @property
+    def is_format_1(self) -> bool:
+        """Whether release 0.2.0 wrote it.  No segment refers to such a snapshot."""
+        return not self.digest
+
+    @property
     def name(self) -> str:
         digest = f"-{self.digest}" if self.digest else ""
         return f"{self.last_index:020}-r{self.revision}-t{self.time_ms}{digest}.db"
@@ -79,8 +84,13 @@ class SegmentFile(NamedTuple):
     digest: str = ""
 
     @property
+    def is_format_1(self) -> bool:
+        """Whether release 0.2.0 wrote it.  Its name then has no revision, predecessor or digest."""
+        return not self.sequence
+
+    @property
     def name(self) -> str:
-        if not self.sequence:
+        if self.is_format_1:
             return f"{self.first_index:020}-{self.last_index:020}.log"
         return f"{self._name_without_digest}-{self.digest}.log"
 
@@ -131,17 +141,20 @@ def parse_segment_names(names: Iterable[str]) -> list[SegmentFile]:
     found = []
     for name in names:
         if match := _match_segment(name):
-            sequence, first, last, revision = map(int, match.groups()[:4])
-            times = (int(match[5]), int(match[6])) if match[5] else None
-            found.append(
-                SegmentFile(sequence, first, last, revision, times, match[7] or "", match[8], match[9])
-            )
+            sequence, first, last, revision, start_ms, end_ms, snapshot, previous, digest = match.groups("")
+            numbers = int(sequence), int(first), int(last), int(revision)
+            time_span_ms = (int(start_ms), int(end_ms)) if start_ms else None
+            found.append(SegmentFile(*numbers, time_span_ms, snapshot, previous, digest))
         elif name != FORMAT_MARKER_FILE and (match := _match_format_1_segment(name)):
-            found.append(SegmentFile(0, int(match[1]), int(match[2])))
-    return sorted(found, key=lambda file: (file[:3], file.digest))
+            found.append(SegmentFile(sequence=0, first_index=int(match[1]), last_index=int(match[2])))
+    return sorted(found, key=lambda file: (file.sequence, file.first_index, file.last_index, file.digest))
 
 
 def parse_snapshot_names(names: Iterable[str]) -> list[SnapshotFile]:
     """Return the snapshots of which the names include the database or the checksum file, by index."""
     matches = (_match_snapshot(name.removesuffix(CHECKSUM_SUFFIX)) for name in names)
-    return sorted({SnapshotFile(int(m[1]), int(m[2]), int(m[3]), m[4] or "") for m in matches if m})
+    fields = {match.groups("") for match in matches if match}  # Both files of a snapshot give the same.
+    return sorted(
+        SnapshotFile(int(index), int(revision), int(time_ms), digest)
+        for index, revision, time_ms, digest in fields
+    )

@@ -16,7 +16,7 @@ from twistedetcd.backup.coverage import Coverage, DatedPeriod, format_time
 from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.replay import ReplayGoal
-from twistedetcd.backup.time_spans import state_change_kind
+from twistedetcd.backup.time_spans import changes_restored_state
 from twistedetcd.errors import BackupError, BackupKeyError
 
 END_DIFFERENCE_MS_MAX = 30_000
@@ -54,6 +54,11 @@ class _Option(NamedTuple):
     plan: RestorePlan
     warnings: Sequence[str]
 
+    @property
+    def is_dated_by_leader(self) -> bool:
+        """Whether the goal comes from the leader's samples, which give a revision instead of an index."""
+        return self.plan.goal.revision != inf
+
 
 def plan_restores(
     history: BackupHistory, point: RestorePoint, warn: Callable[[str], None]
@@ -79,21 +84,30 @@ def plan_restores(
             errors.append((coverage, str(error)))
     exact = [one for one in options if not _lacks_changes(history, one.plan)]
     # A member's own clock dates a state more accurately than the leader's samples.
-    exact.sort(key=lambda one: (len(one.warnings), one.plan.goal.revision != inf))
+    exact.sort(key=lambda one: (len(one.warnings), one.is_dated_by_leader))
     if not exact:
         _require_keys(history, options, [text for _, text in errors])
-    if point.revision is None and options and all(one.plan.is_open_ended for one in options):
+    wants_latest_state = point.revision is None and all(one.plan.is_open_ended for one in options)
+    if options and wants_latest_state:
         _require_keys_of_later_timelines(history, point)
     usable = exact or _best_incomplete_option(history, point, options)
     if not usable:
         errors += [(one.coverage, _describe_early_end(one.coverage)) for one in options]
-        if len(errors) == 1:
-            raise BackupError(errors[0][1])
-        lines = "".join(f"\n  timeline {coverage.timeline.id}: {text}" for coverage, text in errors)
-        raise BackupError(f"no timeline can restore the requested point:{lines}")
-    for text in usable[0].warnings:
+        raise BackupError(_describe_errors(errors))
+    best = usable[0]
+    for text in best.warnings:
         warn(text)
-    return [(one.coverage, one.plan) for one in usable if len(one.warnings) == len(usable[0].warnings)]
+    # Only those warnings were given, so an option that has more cannot stand in for the best.
+    return [(one.coverage, one.plan) for one in usable if len(one.warnings) == len(best.warnings)]
+
+
+def _describe_errors(errors: Sequence[tuple[Coverage, str]]) -> str:
+    """Return one message for the reasons why each timeline cannot give a point."""
+    if len(errors) == 1:
+        [(_, text)] = errors
+        return text
+    lines = "".join(f"\n  timeline {coverage.timeline.id}: {text}" for coverage, text in errors)
+    return f"no timeline can restore the requested point:{lines}"
 
 
 def _require_keys(history: BackupHistory, incomplete: Sequence[_Option], errors: Sequence[str]) -> None:
@@ -113,6 +127,7 @@ def _require_keys_of_later_timelines(history: BackupHistory, point: RestorePoint
     """
     end_ms = max(one.last_activity_ms for one in history.timelines if not one.timeline.missing_key)
     for one in history.timelines:
+        # Records are never encrypted, and the first one dates the beginning of a timeline.
         if one.records and end_ms < one.records[0].time_ms <= (point.time_ms or inf):
             raise BackupKeyError(one.timeline.missing_key)
 
@@ -123,10 +138,11 @@ def _lacks_changes(history: BackupHistory, plan: RestorePlan) -> bool:
     if not plan.is_open_ended or plan.goal.last_index >= longest.last_index:
         return False
     index = int(plan.goal.last_index)
+    # An entry that is missing or unreadable may be a change.
     try:
         for entry, _ in longest.read_entries(index, longest.last_index):
             index += 1
-            if entry.index != index or (not entry.type and state_change_kind(entry)):
+            if entry.index != index or changes_restored_state(entry):
                 return True
     except BackupError:
         return True
@@ -148,7 +164,9 @@ def _best_incomplete_option(
         return [best._replace(warnings=[*best.warnings, warning])]
     end_ms = max(one.last_activity_ms for one in history.timelines)
     is_recent = end_ms - best.coverage.end_ms <= END_DIFFERENCE_MS_MAX or _lacks_only_joins(history, best)
-    if not is_recent or (point.time_ms or end_ms) < end_ms:
+    # Only a request for the end of the backup accepts a state that may lack the last changes.
+    wants_earlier_time = point.time_ms and point.time_ms < end_ms
+    if not is_recent or wants_earlier_time:
         return []
     revision = max(one.highest_revision for one in history.timelines)
     warning = (
@@ -167,18 +185,19 @@ def _lacks_only_joins(history: BackupHistory, best: _Option) -> bool:
     clock, which may be hours ahead, so the log decides: it has no later revision and no known change.
     """
     index = int(best.plan.goal.last_index)
-    try:
-        return all(
-            not one.snapshots
-            and one.last_index <= index + JOIN_ENTRIES_MAX
-            and one.highest_revision <= best.coverage.highest_revision
-            and all(
-                entry.type or not state_change_kind(entry)
-                for entry, _ in one.read_entries(index, one.last_index)
-            )
-            for one in (coverage.timeline for coverage in history.timelines)
-            if one.last_index > index
+
+    def has_only_joined(timeline: Timeline) -> bool:
+        later_entries = (entry for entry, _ in timeline.read_entries(index, timeline.last_index))
+        return (
+            not timeline.snapshots
+            and timeline.last_index <= index + JOIN_ENTRIES_MAX
+            and timeline.highest_revision <= best.coverage.highest_revision
+            and not any(map(changes_restored_state, later_entries))
         )
+
+    longer = [one.timeline for one in history.timelines if one.timeline.last_index > index]
+    try:
+        return all(map(has_only_joined, longer))
     except BackupError:
         return False  # The unreadable entries may be changes.
 
@@ -213,7 +232,7 @@ def _plan_for_latest_state(coverage: Coverage) -> RestorePlan:
     coverage.timeline.check_no_later_snapshot()
     goal = ReplayGoal(last_index=coverage.timeline.last_index)
     plan = _plan_for_goal(coverage, goal)
-    if not any(file.sequence for file in coverage.timeline.segments):
+    if all(file.is_format_1 for file in coverage.timeline.segments):
         # Format 1 has a file that shows the loss of the newest segments.
         coverage.timeline.check_no_lost_segment(plan.snapshots[0])
     is_dated = any(period.end_index == goal.last_index for period in coverage.periods)
@@ -224,23 +243,32 @@ def _plan_for_revision(coverage: Coverage, wanted: int) -> RestorePlan:
     """Plan for the last state at a revision, just before the next one was written."""
     timeline = coverage.timeline
     earlier = [one for one in timeline.snapshots if one.revision <= wanted][::-1]
-    usable = [one for one in earlier if coverage.last_reachable_state(one)[1] >= wanted]
+    goal = ReplayGoal(revision=wanted)
+    usable = [one for one in earlier if goal.is_reached_at(*coverage.last_reachable_state(one))]
     if not usable:
         _raise_unreachable(timeline, earlier)
-    index, revision = usable[0].last_index, usable[0].revision
-    for file in timeline.segments_after(usable[0]):
+    index, revision = _find_end_of_revision(timeline, usable[0], wanted)
+    usable = [one for one in usable if timeline.last_reachable_index(one) >= index]
+    # Without a later revision in the archive, further entries may belong to the wanted one.
+    return RestorePlan(usable, ReplayGoal(index, revision_max=wanted), is_open_ended=revision == wanted)
+
+
+def _find_end_of_revision(timeline: Timeline, start: SnapshotFile, wanted: int) -> tuple[int, int]:
+    """Return the last index and revision of the first segment past ``wanted``, or of the last usable one."""
+    index, revision = start.last_index, start.revision
+    for file in timeline.segments_after(start):
         if revision > wanted:
             break
         try:
-            is_name_enough = file.sequence and revision < wanted
+            # Once the revision is reached, a file is optional, so it is read to see whether it is intact.
+            is_name_enough = not file.is_format_1 and revision < wanted
             revision = file.revision if is_name_enough else timeline.read_segment(file).revision
         except BackupError:
             if revision < wanted:
                 raise
             break  # The keys are complete without this file, and the plan is marked as open-ended.
         index = file.last_index
-    usable = [one for one in usable if timeline.last_reachable_index(one) >= index]
-    return RestorePlan(usable, ReplayGoal(index, revision_max=wanted), is_open_ended=revision == wanted)
+    return index, revision
 
 
 def _plan_for_time(coverage: Coverage, time_ms: int, warn: Callable[[str], None]) -> RestorePlan:
@@ -249,15 +277,15 @@ def _plan_for_time(coverage: Coverage, time_ms: int, warn: Callable[[str], None]
         raise BackupError(
             f"the member's clock was set back, and may have shown {format_time(time_ms)} more than once"
         )
-    if not all(period.is_confirmed for period in matches or coverage.periods[-1:]):
+    relevant = matches or coverage.periods[-1:]  # Without a match, only the latest state can be the result.
+    if not all(period.is_confirmed for period in relevant):
         warn(
             "release 0.2.0 wrote this part of the backup, and did not record whether its member was up to "
             "date; if the member was down or cut off at that time, the restored state is older than requested"
         )
     if matches:
-        return _plan_for_goal(coverage, _goal_in_period(coverage, matches[0], time_ms))._replace(
-            time_ms=time_ms
-        )
+        goal = _goal_in_period(coverage, matches[0], time_ms)
+        return _plan_for_goal(coverage, goal)._replace(time_ms=time_ms)
     if _is_after_everything_archived(coverage, time_ms):
         plan, end_ms = _plan_for_latest_state(coverage), coverage.end_ms
         warn(
@@ -274,6 +302,9 @@ def _plan_for_time(coverage: Coverage, time_ms: int, warn: Callable[[str], None]
 
 
 def _goal_in_period(coverage: Coverage, period: DatedPeriod, time_ms: int) -> ReplayGoal:
+    """
+    Return the state at a time: the period's revision if it has one, or else the last entry learned by then.
+    """
     if period.revision:
         return ReplayGoal(revision=period.revision, index_min=period.start_index)
     index = period.start_index
@@ -294,12 +325,15 @@ def _is_after_everything_archived(coverage: Coverage, time_ms: int) -> bool:
     if any(period.end_ms >= time_ms for period in periods):
         return False
     dated_index = periods[-1].end_index if periods else 0
-    return all(one.time_ms <= time_ms for one in timeline.snapshots if one.last_index > dated_index) and all(
-        learned_ms <= time_ms for _, learned_ms in timeline.read_entries(dated_index, timeline.last_index)
-    )
+    # Beyond the periods, the time at which the member had a write is still an upper bound for its commit.
+    if any(one.time_ms > time_ms for one in timeline.snapshots if one.last_index > dated_index):
+        return False
+    undated_entries = timeline.read_entries(dated_index, timeline.last_index)
+    return all(learned_ms <= time_ms for _, learned_ms in undated_entries)
 
 
 def _plan_for_goal(coverage: Coverage, goal: ReplayGoal) -> RestorePlan:
+    """Plan with the snapshots that precede a goal and lead to it.  The newest has the shortest replay."""
     timeline = coverage.timeline
     earlier = [one for one in timeline.snapshots if not goal.may_be_passed_by(one)][::-1]
     usable = [one for one in earlier if goal.is_reached_at(*coverage.last_reachable_state(one))]
@@ -335,4 +369,5 @@ def _describe_nearest_points(coverage: Coverage, point: RestorePoint) -> str:
 def _nearest_values(intervals: Sequence[tuple[int, int]], wanted: float) -> list[int]:
     """Return the closest end of an interval below ``wanted``, and the closest start of one above it."""
     below = sorted(end for _, end in intervals if end < wanted)
-    return below[-1:] + sorted(start for start, _ in intervals if start > wanted)[:1]
+    above = sorted(start for start, _ in intervals if start > wanted)
+    return below[-1:] + above[:1]

@@ -83,9 +83,12 @@ class EntryRecorder:
         confirmed_at = self.time_spans.confirmed_at
         if confirmed_at is None:
             return self.unconfirmed_since
-        return (now if self.time_spans.is_up_to_date(now) else confirmed_at).monotonic_seconds
+        if self.time_spans.is_up_to_date(now):
+            return now.monotonic_seconds
+        return confirmed_at.monotonic_seconds
 
     def _record_entries(self, entries: Sequence[Entry]) -> None:
+        """Buffer entries that were just committed.  They can go into a segment once they are applied."""
         if entries[0].index != self._last_index + 1:
             self._skip_to_index(entries[0].index - 1)
         now = self.time_spans.read_clocks()
@@ -99,7 +102,7 @@ class EntryRecorder:
 
     def _on_entries_applied(self) -> None:
         index = self._member.apply_loop.index
-        if index > self._last_index:
+        if index > self._last_index:  # A snapshot from the leader was applied.
             self._skip_to_index(index)
         self._applied_position = index, self._member.store.revision
         if self._buffered_bytes >= SEGMENT_BYTES:
@@ -107,6 +110,7 @@ class EntryRecorder:
             self.on_full()
 
     def _skip_to_index(self, index: int) -> None:
+        """Continue after a snapshot from the leader.  The archive has a gap after the applied entries."""
         self.cut_segment()
         self._buffered_entries, self._entry_times_ms, self._buffered_bytes = [], [], 0
         self._last_index = self.last_dropped_index = index
@@ -116,35 +120,43 @@ class EntryRecorder:
 
     def cut_segment(self) -> None:
         """Queue the applied entries and their time spans as a segment, or drop them if the queue is full."""
-        entries, times_ms = self._buffered_entries, self._entry_times_ms
         index, revision = self._applied_position
-        count = len(entries) - (self._last_index - index)
+        unapplied_count = self._last_index - index
+        count = len(self._buffered_entries) - unapplied_count
         if count < 0:
             return  # The state that was skipped to is not in place yet.
         spans = self.time_spans.take_spans(index)
         if not count and not spans:
             return
         now = self._member.clock.seconds()
+        entries, times_ms, size = self._take_buffered_entries(count)
+        self._last_request = last_request_fingerprint(entries) or self._last_request
+        if entries and sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
+            self.last_dropped_index, self.last_drop_time = index, self._buffered_since
+        else:
+            segment = Segment(
+                first_index=index + 1 - count,
+                entries=entries,
+                times_ms=times_ms,
+                revision=revision,
+                lease_ttl_min_seconds=self._lease_ttl_min_seconds,
+                time_spans=spans,
+                last_request=self._last_request,
+            )
+            self.queued_segments.append(QueuedSegment(segment, size, self._buffered_since if count else now))
+        # The entries that remain are recent, unless the member is catching up.
+        if entries and self.time_spans.is_up_to_date(self.time_spans.read_clocks()):
+            self._buffered_since = now
+
+    def _take_buffered_entries(self, count: int) -> tuple[list[Entry], list[int], int]:
+        """Remove the oldest entries from the buffer, and return them with their times and their size."""
+        entries, times_ms = self._buffered_entries, self._entry_times_ms
+        # Only the remainder is copied and measured, because it is usually much shorter.
         self._buffered_entries, self._entry_times_ms = entries[count:], times_ms[count:]
         del entries[count:], times_ms[count:]
         size = self._buffered_bytes - _entries_memory_bytes(self._buffered_entries)
         self._buffered_bytes -= size
-        self._last_request = last_request_fingerprint(entries) or self._last_request
-        if count and sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
-            self.last_dropped_index, self.last_drop_time = index, self._buffered_since
-        else:
-            segment = Segment(
-                index + 1 - count,
-                entries,
-                times_ms,
-                revision,
-                self._lease_ttl_min_seconds,
-                spans,
-                self._last_request,
-            )
-            self.queued_segments.append(QueuedSegment(segment, size, self._buffered_since if count else now))
-        if count and self.time_spans.is_up_to_date(self.time_spans.read_clocks()):
-            self._buffered_since = now
+        return entries, times_ms, size
 
 
 def _entries_memory_bytes(entries: Sequence[Entry]) -> int:

@@ -146,6 +146,8 @@ def read_record(target: Target, path: str) -> HistoryRecord:
     if not path.endswith(f"-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json"):
         raise BackupError(f"{path} is damaged: its content does not match its name")
     fields = json.loads(content)
+    # Unknown fields are those of a later release.  JSON has turned the tuples into lists, which are not
+    # hashable.
     known: dict[str, Any] = {
         name: tuple(one) if isinstance(one, list) else one
         for name, one in fields.items()

@@ -67,12 +67,14 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         step = f"To continue that history, move every member's data aside; to keep this one, {recovery}."
         yield "replaced", f"This member serves stale data: {cause}. {step}"
         return
-    yield from _rehearse_loss(config, target, local)  # first, because it has the way back to another history
+    # This warning comes first, because it says how to return to another history.
+    yield from _rehearse_loss(config, target, local)
     own = [one for one in target.histories if local.id in one.ids]
     if unreadable := [text for one in own for text in one.unreadable_timelines]:
         yield "key", _UNREADABLE_TIMELINE.format(cause=min(unreadable), step=_ADD_KEY)
     issued = max((one.highest_revision for one in others), default=0)
-    if issued > max([revision, *(one.highest_revision for one in own)]):  # This member may only be lagging.
+    # The member's own revision is not enough for this comparison, because it may only be lagging.
+    if issued > max([revision, *(one.highest_revision for one in own)]):
         recovery = describe_recovery(config, target.highest_revision)
         cause = f"This member may be stale: another history of this cluster has issued revision {issued}"
         step = f"If it had clients, and this history is the one to keep, {recovery}."
@@ -80,10 +82,9 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
 
 
 def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Iterator[tuple[str, str]]:
-    own = [one for one in target.histories if local.id in one.ids]
+    """Yield a warning unless an empty member would restore the latest state of the local history."""
     loss = Situation(target=target, point=requested_point(config))
     action, reason = decide(loss)
-    has_rivals = any(one.is_ours and one not in own for one in loss.current)
     if reason is not None:
         cause = describe_cause(config, loss, reason)
     elif action is Action.FORM:
@@ -94,9 +95,18 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
         if loss.point != LATEST:
             yield "point", _FORGOTTEN_POINT.format(point=config.restore_if_empty)
         return
+    yield "rehearsal", f"{_PREFIX}: {cause}. {_describe_remedy(config, loss, reason, local)}."
+
+
+def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, local: History) -> str:
+    """Return what an operator can do, while the cluster runs, so that it would restore the local history."""
+    target = loss.target
+    own = [one for one in target.histories if local.id in one.ids]
+    has_rivals = any(one.is_ours and one not in own for one in loss.current)
+    may_own_be_damaged = not own or own[0].damage or local.id in target.damaged_restores
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
-    elif reason is Reason.DAMAGED and (not own or own[0].damage or local.id in target.damaged_restores):
+    elif reason is Reason.DAMAGED and may_own_be_damaged:
         recovery = describe_recovery(config, target.highest_revision)
         step = f"Replace the file with a copy, or prune its timeline if that is unused; otherwise {recovery}"
     elif reason is Reason.MISSING_KEY:
@@ -113,7 +123,7 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
         step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
     else:
         step = f"See `{format_list_command(config)}`"
-    yield "rehearsal", f"{_PREFIX}: {cause}. {step}."
+    return step
 
 
 class Rehearsal:
@@ -139,6 +149,7 @@ class Rehearsal:
             # The operator who has just set up a seed should not learn of a mistake ten minutes later.
             self._seen_voter_ids |= new_ids
             self._due_at = min(self._due_at, now + RETRY_SECONDS)
+        # A run that had to assume the first snapshot is repeated as soon as that exists.
         return now >= self._due_at or (self._has_assumed_snapshot and has_snapshot)
 
     async def run(self, writer: TimelineWriter, has_gap: bool, is_taking_snapshot: bool) -> bool:
@@ -158,16 +169,23 @@ class Rehearsal:
         if environment.keys and (problem := await environment.run_in_thread(environment.keys.check_file)):
             findings["key_file"] = f"{_PREFIX}: {problem}. Put the key back before this member stops."
         if may_lack_snapshot:
-            young = [one for one in facts.histories if local.id in one.ids and not one.has_had_snapshot]
-            histories = [
-                replace(one, has_had_snapshot=True) if one in young else one for one in facts.histories
-            ]
-            facts, self._has_assumed_snapshot = replace(facts, histories=histories), bool(young)
+            facts = self._assume_first_snapshot(facts, local)
         findings.update(rehearse(config, facts, local, self._member.store.revision))
         is_unconfirmed = not findings.keys() <= self._found_subjects
-        self._due_at = now() + (
-            RETRY_SECONDS if is_unconfirmed or facts.error else REHEARSAL_INTERVAL_SECONDS
-        )
+        must_retry = is_unconfirmed or facts.error
+        self._due_at = now() + (RETRY_SECONDS if must_retry else REHEARSAL_INTERVAL_SECONDS)
+        self._record_findings(findings)
+        return not facts.error
+
+    def _assume_first_snapshot(self, facts: TargetFacts, local: History) -> TargetFacts:
+        """Return the facts as they will be after the first snapshot, whose absence is no finding yet."""
+        young = [one for one in facts.histories if local.id in one.ids and not one.has_had_snapshot]
+        self._has_assumed_snapshot = bool(young)
+        histories = [replace(one, has_had_snapshot=True) if one in young else one for one in facts.histories]
+        return replace(facts, histories=histories)
+
+    def _record_findings(self, findings: Mapping[str, str]) -> None:
+        """Warn of the subjects that the previous run found too; see `RETRY_SECONDS`."""
         self._warnings = [
             MemberWarning(WarningKind.BACKUP, text, subject)
             for subject, text in findings.items()
@@ -176,7 +194,6 @@ class Rehearsal:
         self._found_subjects = set(findings)
         if self._found_subjects & _HISTORY_SUBJECTS:
             self._found_subjects |= _HISTORY_SUBJECTS
-        return not facts.error
 
     def warnings(self) -> Iterator[MemberWarning]:
         """Yield the warnings of the last run, and the one that needs no listing."""
@@ -204,6 +221,7 @@ class Rehearsal:
         return [one for one in others if member.clustering.peers.active_since(one.id) is not None]
 
     def _check_seed_uploads(self, uploads_by_member: Mapping[str, int]) -> Iterator[tuple[str, str]]:
+        """Yield a finding if a connected seed does not upload to this member's target."""
         counts = {
             one.peer_urls[0]: uploads_by_member.get(f"{one.id:x}", 0)
             for one in self._connected_voters()

@@ -46,9 +46,9 @@ class ReplayGoal(NamedTuple):
 
     def may_be_passed_by(self, snapshot: SnapshotFile) -> bool:
         """Return whether a snapshot may include entries after the goal."""
-        return snapshot.last_index > self.last_index or (
-            snapshot.revision >= self.revision and snapshot.last_index > self.index_min
-        )
+        # A snapshot at the goal's revision may also have later entries that take no revision.
+        may_pass_revision = snapshot.revision >= self.revision and snapshot.last_index > self.index_min
+        return snapshot.last_index > self.last_index or may_pass_revision
 
 
 class _RevisionExceededError(Exception):
@@ -81,7 +81,8 @@ class Replay:
             self._run_to_goal(backend, progress)
         except _RevisionExceededError:
             # Only applying an entry shows whether it writes a key.  The batch with that entry was discarded.
-            self._goal, self._state_machine = ReplayGoal(self.index), None
+            # Apply it again from the last commit, now up to the entry before.
+            self._goal, self._state_machine = ReplayGoal(last_index=self.index), None
             self.index, self.revision, self.time_ms = self._committed_position
             self._run_to_goal(backend, lambda _: None)
 
@@ -116,16 +117,8 @@ class Replay:
     def _apply_segment(self, file: SegmentFile, backend: IBackend, pending: WriteBuffer) -> None:
         """Apply the entries of a segment that precede the goal."""
         segment = self._timeline.read_segment(file).without_entries_through(self.index)
-        state, checked_revision = self._state_machine, self.revision
-        if state is None or self._lease_ttl_min_seconds != segment.lease_ttl_min_seconds:
-            if state is not None:
-                state.flush()
-                self._committed_position = self.index, self.revision, self.time_ms
-            self._lease_ttl_min_seconds = segment.lease_ttl_min_seconds
-            loaded = run_to_completion(load_state(pending, StateSettings(segment.lease_ttl_min_seconds)))
-            state = self._state_machine = ReplayStateMachine(
-                backend, loaded, self._load_plugins, self._goal.revision_max
-            )
+        checked_revision = self.revision
+        state = self._state_machine_for(segment.lease_ttl_min_seconds, backend, pending)
         for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
             if self._is_at_goal():
                 return
@@ -133,11 +126,26 @@ class Replay:
             if state.committed_index == self.index:
                 self._committed_position = self.index, self.revision, self.time_ms
         if self.revision != segment.revision:
+            # The caller reports ``revision`` as reachable, but no state within this segment can be trusted.
             reached, self.revision = self.revision, checked_revision
             raise BackupError(
                 f"replaying {self._timeline.directory}{file.name} gives revision {reached}, but the member "
                 f"had {segment.revision}: use the member's versions of twistedetcd and its applier plugins"
             )
+
+    def _state_machine_for(
+        self, lease_ttl_min_seconds: int, backend: IBackend, pending: WriteBuffer
+    ) -> ReplayStateMachine:
+        """Return the state machine.  It is loaded again if the member had restarted with another setting."""
+        if self._state_machine is not None:
+            if lease_ttl_min_seconds == self._lease_ttl_min_seconds:
+                return self._state_machine
+            self._state_machine.flush()
+            self._committed_position = self.index, self.revision, self.time_ms
+        self._lease_ttl_min_seconds = lease_ttl_min_seconds
+        state = run_to_completion(load_state(pending, StateSettings(lease_ttl_min_seconds)))
+        self._state_machine = ReplayStateMachine(backend, state, self._load_plugins, self._goal.revision_max)
+        return self._state_machine
 
 
 class ReplayStateMachine:
@@ -158,6 +166,7 @@ class ReplayStateMachine:
         self.conf_state = self._consistent_index.conf_state
         self._last_applied_entry = Entry(self._consistent_index.term, self._consistent_index.index)
         self.committed_index = 0
+        # The work of a compaction is dropped here, and `flush` resumes it.
         self._applier_chain = build_applier_chain(state, Header(0, 0), lambda _, work: work.close(), plugins)
 
     def apply(self, entry: Entry) -> int:
@@ -166,12 +175,13 @@ class ReplayStateMachine:
         if entry.data and not entry.type:
             try:
                 response: Any = self._applier_chain.apply(decode(entry.data), entry)
-                if type(response) is not bytes:
+                if type(response) is not bytes:  # A long request returns the steps that produce its response.
                     run_to_completion(response)
             except EtcdError:
                 pass  # The member rejected this request too.
             except (DecodeError, ValueError) as error:
                 raise BackupError(f"cannot apply log entry {entry.index}: upgrade twistedetcdutl") from error
+        # This check precedes any commit, so that such a revision never reaches the backend.
         if self._store.revision > self._revision_max:
             raise _RevisionExceededError
         if entry.index % COMPACT_EVERY == 0:
@@ -189,6 +199,7 @@ class ReplayStateMachine:
         self._commit_batch()
 
     def _commit_batch(self) -> None:
+        """Write the buffered changes, in one batch with the index of the last entry that they include."""
         self._consistent_index.write(
             self._last_applied_entry.index, self._last_applied_entry.term, self.conf_state
         )

@@ -99,6 +99,7 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
 
 
 def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
+    """Return the second half of `explain_wait`; empty if the cause says enough."""
     revision = situation.target.highest_revision
     by_hand = describe_manual_restore(config, revision)
     match reason:
@@ -111,18 +112,8 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
                 f"instead, {describe_revival(config, situation)}{describe_rivals(situation)}"
             )
         case Reason.UNLINKED_SNAPSHOT if snapshot := situation.unlinked_snapshot:
-            path, download = posixpath.join(config.backup_to, snapshot.path), ""
-            if config.backup_to.startswith("s3://"):
-                path, download = posixpath.basename(path), ", download the file"
-            decrypt = ""
-            if parse_key_id(posixpath.dirname(snapshot.path)):
-                words = ["age", "-d", "-i", config.backup_key_file or "KEY_FILE", "-o", "decrypted.db", path]
-                path, decrypt = "decrypted.db", f"`{shlex.join(words)}` and "
-            command = _format_command(["snapshot", "restore", path], _new_member_flags(config, revision))
-            return (
-                "finish the copy; or to lose any later write, stop this member, empty "
-                f"{config.data_dir}{download} and run {decrypt}`{command}`"
-            )
+            steps = _describe_snapshot_restore(config, snapshot.path, revision)
+            return f"finish the copy; or to lose any later write, {steps}"
         case Reason.POINTS_DIFFER:
             return "restart the seeds with the same value"
         case Reason.SEVERAL_HISTORIES:
@@ -154,6 +145,19 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
         case Reason.NEWER_ELSEWHERE:
             return "give all seeds that target, or restart this one without --restore-if-empty"
     return ""
+
+
+def _describe_snapshot_restore(config: Config, path_in_target: str, highest_revision: int) -> str:
+    """Return the steps that restore one snapshot.  ``snapshot restore`` needs a local, decrypted file."""
+    path, download = posixpath.join(config.backup_to, path_in_target), ""
+    if config.backup_to.startswith("s3://"):
+        path, download = posixpath.basename(path), ", download the file"
+    decrypt = ""
+    if parse_key_id(posixpath.dirname(path_in_target)):
+        words = ["age", "-d", "-i", config.backup_key_file or "KEY_FILE", "-o", "decrypted.db", path]
+        path, decrypt = "decrypted.db", f"`{shlex.join(words)}` and "
+    command = _format_command(["snapshot", "restore", path], _new_member_flags(config, highest_revision))
+    return f"stop this member, empty {config.data_dir}{download} and run {decrypt}`{command}`"
 
 
 def describe_end(history: HistoryFacts) -> str:
@@ -194,6 +198,7 @@ def describe_choice(config: Config, loss: Situation) -> str:
     for history in loss.restorable:
         if missing_key := loss.target.key_needed_to_keep(history):
             return ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
+    # ``backup keep`` cannot bring back a history that a descendant has replaced.
     if all(map(loss.successor_of, loss.restorable)):
         return describe_manual_restore(config, loss.target.highest_revision)
     return (
@@ -217,7 +222,7 @@ def describe_revival(config: Config, situation: Situation) -> str:
     if target.error:  # Any --bump-revision could be too small.
         return f"let this member list the whole target, so that it can print the command ({target.error})"
     own = (one for one in situation.restorable if local.id in one.ids and not situation.successor_of(one))
-    if (history := next(own, None)) is None:
+    if (history := next(own, None)) is None:  # The target has nothing of it that ``backup keep`` can choose.
         recovery = describe_recovery(config, target.highest_revision)
         return f"{recovery}; once it serves, keep its new timeline, as its backup warning then says"
     return describe_recovery(config, target.highest_revision, format_keep_command(config, history))
@@ -290,5 +295,6 @@ def _new_member_flags(config: Config, highest_revision: int) -> dict[str, object
 
 
 def _format_command(words: Sequence[str], flags: Mapping[str, object]) -> str:
+    """Return a restore or recovery command, quoted for a shell.  Flags without a value are left out."""
     given = (f"--{name}={value}" for name, value in flags.items() if value)
     return shlex.join(["twistedetcdutl", *words, *given, "--mark-compacted"])

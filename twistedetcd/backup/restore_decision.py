@@ -76,8 +76,10 @@ class HistoryFacts:
     def descends_from(self, other: HistoryFacts) -> bool:
         """Return whether this history began with the data of another, or of one of its descendants."""
         named = self._named_ids
-        is_named = not (named.isdisjoint(other.ids) and named.isdisjoint(other.upload_counts))
-        return is_named and not (other is self or other.ids & self.ids)
+        names_its_id = not named.isdisjoint(other.ids)
+        names_its_timeline = not named.isdisjoint(other.upload_counts)
+        # Its lineage includes its own IDs, which do not make it a descendant.
+        return (names_its_id or names_its_timeline) and not (other is self or other.ids & self.ids)
 
     @cached_property
     def _named_ids(self) -> frozenset[str]:
@@ -96,7 +98,8 @@ class HistoryFacts:
         """Return whether ``backup keep`` wrote a record to prefer another history to this one."""
         # Timelines identify it, because two histories have one ID after a rollback of all members.
         is_named = any(name in self.upload_counts for name, _ in record.upload_counts)
-        return is_named and record.kept_timeline_id not in ("", *self.timeline_ids)
+        keeps_another = bool(record.kept_timeline_id) and record.kept_timeline_id not in self.timeline_ids
+        return is_named and keeps_another
 
     def is_replaced_by_keep(self, record: HistoryRecord) -> bool:
         """Return whether a record rejects this history, which has certainly not continued since."""
@@ -106,6 +109,9 @@ class HistoryFacts:
         )
 
     def _continuation_of(self, other: HistoryFacts) -> Continuation | None:
+        """
+        Return whether another history has continued after this one began; ``None`` unless it is an ancestor.
+        """
         if self.start is None or not self.descends_from(other):
             return None
         return has_continued(other.end_ms, other.upload_counts, self.start)
@@ -158,7 +164,8 @@ class TargetFacts:
         known = max([0, *restored, *unlinked, *(one.highest_revision for one in self.histories)])
         # A damaged record can be the only trace of a restore, which has raised the revision too.
         untraced = set(self.damaged_restores).difference(*(one.lineage_ids for one in self.histories))
-        return known + REVISION_BUMP * sum(not name.startswith(KEEP_PREFIX) for name in untraced)
+        restore_count = sum(not name.startswith(KEEP_PREFIX) for name in untraced)
+        return known + REVISION_BUMP * restore_count
 
     @property
     def our_revision(self) -> int:
@@ -228,6 +235,7 @@ class Situation:
         local = self.local
         assert local is not None, "the directory has data"
         others = (one for one in self.target.unrejected_restores if one.history_id not in local.lineage_ids)
+        # The first ancestor is the history whose backup was restored.
         return next((one for one in others if one.ancestor_ids[:1] == local.ancestor_ids[:1]), None)
 
     # An empty member.
@@ -271,6 +279,7 @@ class Situation:
         replaced_ids = {name for one in self.candidates for name in set(one.lineage_ids) - one.ids}
         replaced_ids |= self.target.rejected_ids
         restores = (text for name, text in self.target.damaged_restores.items() if name not in replaced_ids)
+        # A history whose record is damaged may be ours.
         histories = (one.damage for one in self.current if one.is_ours or one.has_damaged_record)
         return next(filter(None, (*histories, *restores)), "")
 
@@ -278,6 +287,8 @@ class Situation:
     def unlinked_snapshot(self) -> UnlinkedSnapshot | None:
         """The newest snapshot that no history can use, if it may have writes of ours that they lack."""
         later = (one for one in self.target.unlinked_snapshots if one.revision > self.target.our_revision)
+        # With no backup of our own, even a foreign snapshot counts: no empty cluster may form beside a
+        # backup.
         relevant = (one for one in later if not (one.is_foreign and self.restorable))
         return max(relevant, key=lambda one: one.revision, default=None)
 
@@ -289,12 +300,10 @@ class Situation:
     @cached_property
     def unfinished(self) -> list[HistoryFacts]:
         """This cluster's histories that took writes but have no snapshot, unless the chosen one is later."""
-        return [
-            one
-            for one in self.current
-            if one.is_ours and one.has_writes and not one.has_had_snapshot
-            if not self.candidates or one.descends_from(self.chosen) or not self._is_before_chosen(one)
-        ]
+        found = [one for one in self.current if one.is_ours and one.has_writes and not one.has_had_snapshot]
+        if not self.candidates:
+            return found
+        return [one for one in found if one.descends_from(self.chosen) or not self._is_before_chosen(one)]
 
     @cached_property
     def missing_key(self) -> str:
@@ -373,6 +382,7 @@ def _wait(reason: Reason) -> Decision:
 
 
 def _has_other_backups(target: TargetFacts) -> bool:
+    """Return whether a target without a restorable history of ours still shows that a cluster has existed."""
     return bool(target.our_restores or target.other_restores) or any(
         not one.is_ours for one in target.histories
     )

@@ -45,6 +45,7 @@ class RetentionPolicy(NamedTuple):
         spacing_ms = 1000 * self.interval_seconds * (1 - _INTERVAL_JITTER)
         scheduled: list[SnapshotFile] = []
         for snapshot in snapshots:
+            # The difference is negative if the clock was set back.
             if not scheduled or abs(snapshot.time_ms - scheduled[-1].time_ms) >= spacing_ms:
                 scheduled.append(snapshot)
         # The window has ``snapshot_count`` intervals, and needs a snapshot at each end.
@@ -55,9 +56,10 @@ class RetentionPolicy(NamedTuple):
         def restorable_ms_lost_without(position: int) -> int:
             snapshot = kept[position]
             if reach[kept[position - 1]] >= snapshot.last_index:
-                return 0
+                return 0  # A replay from the previous snapshot gives the same states.
             return abs(kept[position + 1].time_ms - snapshot.time_ms)
 
+        # Drop the least useful extra snapshots.  The newest is no candidate.
         while len(kept) > len(scheduled) + min(EXTRA_SNAPSHOTS_MAX, self.snapshot_count):
             extras = [at for at, one in enumerate(kept[:-1]) if one not in scheduled]
             del kept[min(extras, key=restorable_ms_lost_without)]
@@ -67,9 +69,11 @@ class RetentionPolicy(NamedTuple):
 def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iterator[str]:
     """Yield the files that the ``kept`` snapshots do not need.  Deleting them in order breaks no chain."""
     yield from snapshot_file_names(one for one in timeline.snapshots if one not in kept)
-    if kept[0] == timeline.snapshots[0] and timeline.segments[:1] and timeline.segments[0].sequence == 1:
+    has_first_segment = timeline.segments and timeline.segments[0].sequence == 1
+    if kept[0] == timeline.snapshots[0] and has_first_segment:
         return  # The entries before a timeline's first snapshot show which history it continues.
-    digests = {one.name_digest for one in kept if one.digest}
+    # A segment is needed if it has entries after the oldest kept snapshot, or links a kept one.
+    digests = {one.name_digest for one in kept if not one.is_format_1}
     needed = (
         file
         for file in timeline.segments
@@ -77,14 +81,14 @@ def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iter
     )
     if (first_needed := next(needed, None)) is None:
         return
-    if first_needed.sequence > 1 and not all(one.digest for one in kept):
+    if first_needed.sequence > 1 and any(one.is_format_1 for one in kept):
         return  # A snapshot of format 1 belongs to the chain only through the first segment.
     for file in timeline.all_segments:
-        if file.sequence < first_needed.sequence or (
-            not file.sequence and file.last_index <= kept[0].last_index
-        ):
+        # The segments of format 1 all have the sequence number 0, so their indexes decide.
+        is_expired_format_1 = file.is_format_1 and file.last_index <= kept[0].last_index
+        if file.sequence < first_needed.sequence or is_expired_format_1:
             yield file.name
-    if first_needed.sequence and FORMAT_1_POINTER_FILE in timeline.file_names:
+    if not first_needed.is_format_1 and FORMAT_1_POINTER_FILE in timeline.file_names:
         yield FORMAT_1_POINTER_FILE
 
 
@@ -107,14 +111,14 @@ def expired_timelines(
         if timeline.directory == own.timeline.directory or timeline.is_copy or timeline.missing_key:
             continue
         window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
-        is_old = (
-            own.window_seconds and coverage.window_seconds and coverage.last_activity_ms < now_ms - window_ms
-        )
+        are_windows_known = own.window_seconds and coverage.window_seconds
+        is_old = are_windows_known and coverage.last_activity_ms < now_ms - window_ms
         has_successor = any(
             one.timeline.member_id == timeline.member_id and one.last_activity_ms > coverage.last_activity_ms
             for one in history.timelines
         )
         is_passed = timeline.last_index <= restorable_index
+        # A member that is only down may return to its timeline, unless it has begun another or was removed.
         if is_old and is_passed and (has_successor or is_removed(timeline.member_id)):
             yield timeline
 
@@ -146,13 +150,16 @@ def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
 
     A lost small file makes a good snapshot look like that, so one is spared until the timeline has another.
     """
-    names, digests = timeline.file_names, {"", *(file.snapshot_digest for file in timeline.all_segments)}
+    names = timeline.file_names
+    # A snapshot of format 1 has an empty digest, and needs no link.
+    digests = {"", *(file.snapshot_digest for file in timeline.all_segments)}
     abandoned = [
         one
         for one in parse_snapshot_names(names)
         if one.name_digest not in digests or one.name + CHECKSUM_SUFFIX not in names
     ]
     if not timeline.present_snapshots and (complete := [one for one in abandoned if one.name in names]):
+        # Spare the newest one that was verified, or else the newest.
         abandoned.remove(max(complete, key=lambda one: (one.name + CHECKSUM_SUFFIX in names, one)))
     return abandoned
 

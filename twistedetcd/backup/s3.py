@@ -59,6 +59,7 @@ class S3Target:
             code = response.get("Error", {}).get("Code")
             status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
             self._has_failed = True
+            # The key may have been replaced, so the next request looks for credentials again.
             if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
                 self._was_refused = True
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
@@ -77,7 +78,7 @@ class S3Target:
 
     def _check_uploads(self, directory: str) -> None:
         """Try a file on which nothing depends.  Some stores keep the framing of boto3's checksums."""
-        name = self._upload_check_name
+        name = self._upload_check_name  # set while the file of an earlier attempt remains
         if not name:
             name = f"{directory}{UPLOAD_CHECK_PREFIX}{secrets.token_hex(8)}"
             self._upload(name, BytesIO(_UPLOAD_CHECK_CONTENT))
@@ -85,7 +86,7 @@ class S3Target:
         try:
             self._are_uploads_checked = b"".join(self.read(name)) == _UPLOAD_CHECK_CONTENT
         except FileNotFoundError:
-            self._upload_check_name = ""
+            self._upload_check_name = ""  # The next attempt uploads another.
             raise
         with suppress(OSError):  # A write-once bucket keeps the file, so a retry only reads it again.
             self.delete(name)
@@ -121,13 +122,14 @@ class S3Target:
 
     def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         start = self._key_prefix + directory
-        options, tokens = {"StartAfter": start + after} if after else {}, set[str | None]([None, ""])
+        options = {"StartAfter": start + after} if after else {}
+        useless_tokens: set[str | None] = {None, ""}  # An empty or repeated token would list for ever.
         while True:
             with self._request_context(directory):
                 page = self._s3_client.list_objects_v2(Bucket=self._bucket, Prefix=start + prefix, **options)
             # botocore takes any XML, such as a proxy's page, for a listing that lacks all its fields.
             is_truncated, token = page.get("IsTruncated"), page.get("NextContinuationToken")
-            if is_truncated is None or (is_truncated and token in tokens):
+            if is_truncated is None or (is_truncated and token in useless_tokens):
                 missing = "a new NextContinuationToken" if is_truncated else "IsTruncated"
                 reason = f"the listing lacks {missing}; check that the endpoint supports S3's ListObjectsV2"
                 raise OSError(errno.EIO, reason, self._url(directory))
@@ -135,7 +137,7 @@ class S3Target:
             yield from (name for name in names if name > after)
             if not is_truncated:
                 return
-            tokens.add(token)
+            useless_tokens.add(token)
             options = {"ContinuationToken": token}
 
     def delete(self, name: str) -> None:

@@ -59,6 +59,7 @@ class S3Session:
         return self._read_settings() != self._settings
 
     def _read_settings(self) -> dict[str, object]:
+        """Return everything that boto3 may have configured the session from."""
         settings: dict[str, object] = {
             name: value for name, value in os.environ.items() if name.startswith("AWS_")
         }
@@ -91,6 +92,7 @@ class ReloadableCredentials:
         return credentials
 
     def _get_current_key(self) -> Any:
+        """Return the key for one request.  A search that finds nothing is repeated for the next."""
         from botocore.credentials import create_credential_resolver
         from botocore.exceptions import NoCredentialsError
 

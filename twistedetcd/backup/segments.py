@@ -76,7 +76,9 @@ def encode_segment(segment: Segment, salt: str = "") -> bytes:
     """Return a segment's file content.  Logins become empty entries, because they hold live tokens."""
     entries, size = segment.entries, len(segment.entries)
     payloads = [
-        b"" if _LOGIN_TAG in entry.data and _is_login_entry(entry) else entry.data for entry in entries
+        # Searching for the tag saves decoding most entries.
+        b"" if _LOGIN_TAG in entry.data and _is_login_entry(entry) else entry.data
+        for entry in entries
     ]
     header = {
         "first": segment.first_index,
@@ -113,24 +115,26 @@ def decode_segment(content: bytes) -> Segment:
         _, line, compressed = content[:-4].split(b"\n", 2)
         header, body = json.loads(line), zstd.decompress(compressed)
         size = header["count"]
+        # Four columns of ``size`` numbers each precede the payloads; see `encode_segment`.
         layout = struct.Struct(f"<{size}q{size}Q{size}B{size}I")
         values = layout.unpack_from(body)
         times, terms, types, lengths = (values[at * size : (at + 1) * size] for at in range(4))
         payloads = (body[start:end] for start, end in pairwise(accumulate(lengths, initial=layout.size)))
         entries = list(map(Entry, terms, count(header["first"]), payloads, types))
         spans = [
+            # The last item of a span is the list of its samples.
             TimeSpan(*span)._replace(leader_samples=tuple(starmap(RevisionSample, span[-1])))
             for span in header.get("spans", ())
         ]
         return Segment(
-            header["first"],
-            entries,
-            times,
-            header["revision"],
-            header["lease_ttl_min_seconds"],
-            spans,
-            RequestFingerprint(*header["last_request"]) if header.get("last_request") else None,
-            header.get("previous", ""),
+            first_index=header["first"],
+            entries=entries,
+            times_ms=times,
+            revision=header["revision"],
+            lease_ttl_min_seconds=header["lease_ttl_min_seconds"],
+            time_spans=spans,
+            last_request=RequestFingerprint(*header["last_request"]) if header.get("last_request") else None,
+            format_1_previous_name=header.get("previous", ""),
         )
     except (ValueError, KeyError, TypeError, struct.error, zstd.ZstdError) as error:
         raise ValueError(f"is damaged: {error!r}") from error

@@ -117,7 +117,7 @@ class BackupService(Service):
             environment.randrange,
         )
         self._history_recorder = HistoryRecorder(namer, config, environment, writer)
-        self._history_recorder.report_divergence()
+        self._history_recorder.report_divergence()  # The writer has just compared its state with the log.
         recovered = self._recover_unarchived_entries(log, earlier_entries)
         self._recorder = EntryRecorder(
             member, environment.wall_clock, config.lease_ttl_min_seconds, recovered
@@ -146,6 +146,7 @@ class BackupService(Service):
         self._is_timeline_open = self._is_snapshot_known = False
         self._gap_start_time: float | None = None
         self._next_idle_archive_time = self._incident_time = -inf
+        # `_poll` counts a lag at most once in `LAG_WARNING_SECONDS`, and first after the grace period.
         self._last_counted_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
         self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
         self._last_incident = self._last_error = ""
@@ -158,6 +159,7 @@ class BackupService(Service):
         """Return the applied entries after the archive's end, as far back as they are unbroken."""
         archived_index, first_index = self._timeline_writer.archived_index, log.first_index()
         entries = log.entries(max(first_index, archived_index + 1), self._member.applied_index + 1, NO_LIMIT)
+        # The earlier entries help only if they fill the whole gap between the archive and the log.
         if earlier and (earlier[0].index, earlier[-1].index) == (archived_index + 1, first_index - 1):
             return [*earlier, *entries]
         return entries
@@ -170,49 +172,35 @@ class BackupService(Service):
     def status(self) -> BackupStatus:
         """Return the figures for metrics and the console."""
         now, snapshot = self._clock.seconds(), self._timeline_writer.snapshot
-        confirmed_at = self._recorder.time_spans.confirmed_at
-        if confirmed_at is None:
-            complete_until = self._recorder.unconfirmed_since
-        else:
-            is_recent = now - confirmed_at.monotonic_seconds <= STALENESS_MS_MAX / 1000
-            complete_until = now if is_recent else confirmed_at.monotonic_seconds
-        gap_start_time = None if self._is_snapshot_presumed else self._gap_start_time
-        for since in (gap_start_time, self._recorder.oldest_unarchived_time):
-            complete_until = complete_until if since is None else min(complete_until, since)
-        if snapshot is not None and self._has_archive_gap:
-            complete_until = min(complete_until, self._recorder.last_drop_time)
         snapshot_time = snapshot.time_ms / 1000 if snapshot else 0.0
         return BackupStatus(
-            max(self._last_success_time, snapshot_time),
-            snapshot_time,
-            now - complete_until,
-            self._failure_count,
+            last_success_time=max(self._last_success_time, snapshot_time),
+            last_snapshot_time=snapshot_time,
+            lag_seconds=now - min(self._times_of_incompleteness(now)),
+            failures=self._failure_count,
         )
+
+    def _times_of_incompleteness(self, now: float) -> Iterator[float]:
+        """Yield, for each reason why the backup may lack writes, the monotonic time since which it may."""
+        recorder = self._recorder
+        # Without a recent confirmation, the cluster may have writes that this member has not seen.
+        if (confirmed_at := recorder.time_spans.confirmed_at) is None:
+            yield recorder.unconfirmed_since
+        else:
+            is_recent = now - confirmed_at.monotonic_seconds <= STALENESS_MS_MAX / 1000
+            yield now if is_recent else confirmed_at.monotonic_seconds
+        if (unarchived_since := recorder.oldest_unarchived_time) is not None:
+            yield unarchived_since
+        # Entries that were uploaded after a gap restore nothing until there is a new snapshot.
+        if self._gap_start_time is not None and not self._is_snapshot_presumed:
+            yield self._gap_start_time
+        if self._timeline_writer.snapshot is not None and self._has_archive_gap:
+            yield recorder.last_drop_time
 
     def warnings(self) -> Iterator[MemberWarning]:
         """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
-        status, now = self.status(), self._clock.seconds()
-        has_uploaded = self._timeline_writer.archived_index or status.last_success_time
-        has_first_upload_failed = self._archive_job.is_failing and not has_uploaded
-        if has_first_upload_failed:
-            problem = "No upload of the backup has succeeded yet"
-        elif self._is_lagging(status.lag_seconds):
-            problem = f"The backup is {status.lag_seconds:.0f} s behind"
-        elif (hours := self._stale_snapshot_hours) and not self._snapshot_scheduler.is_snapshot_on_schedule:
-            problem = f"The backup's newest snapshot is {hours:.1f} hours old"
-        else:
-            problem = ""
-        if problem:
-            if not (self._is_up_to_date or has_first_upload_failed):
-                problem += ", and no quorum confirms that this member is up to date"
-                advice = "Reconnect it to the others."
-            else:
-                is_recent = now - self._last_error_time < INCIDENT_REMINDER_SECONDS
-                problem += f"; the last error was: {self._last_error}" if is_recent else ""
-                advice = "Check that the target is reachable, writable and has free space."
-            delay_seconds = 0 if has_first_upload_failed else STARTUP_GRACE_SECONDS
-            yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
-        if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
+        yield from self._staleness_warnings()
+        if self._clock.seconds() - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
         if self._is_listing_overdue:
@@ -225,6 +213,29 @@ class BackupService(Service):
         yield from self._key_warnings.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._dropped_encryption.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._rehearsal.warnings()
+
+    def _staleness_warnings(self) -> Iterator[MemberWarning]:
+        """Yield a warning if the backup is stale, with the likely cause: the quorum or the target."""
+        status = self.status()
+        has_uploaded = self._timeline_writer.archived_index or status.last_success_time
+        has_first_upload_failed = self._archive_job.is_failing and not has_uploaded
+        if has_first_upload_failed:
+            problem = "No upload of the backup has succeeded yet"
+        elif self._is_lagging(status.lag_seconds):
+            problem = f"The backup is {status.lag_seconds:.0f} s behind"
+        elif (hours := self._stale_snapshot_hours) and not self._snapshot_scheduler.is_snapshot_on_schedule:
+            problem = f"The backup's newest snapshot is {hours:.1f} hours old"
+        else:
+            return
+        if self._is_up_to_date or has_first_upload_failed:
+            if self._clock.seconds() - self._last_error_time < INCIDENT_REMINDER_SECONDS:
+                problem += f"; the last error was: {self._last_error}"
+            advice = "Check that the target is reachable, writable and has free space."
+        else:
+            problem += ", and no quorum confirms that this member is up to date"
+            advice = "Reconnect it to the others."
+        delay_seconds = 0 if has_first_upload_failed else STARTUP_GRACE_SECONDS
+        yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
 
     @property
     def _stale_snapshot_hours(self) -> float:
@@ -303,12 +314,13 @@ class BackupService(Service):
         self._confirmation_job.cancel()
         self._listing_job.cancel()
         self._snapshot_scheduler.stop()
-        self._archive_job.next_attempt_time = -inf
+        self._archive_job.next_attempt_time = -inf  # The last attempt does not wait for a backoff.
         self._archive_now()
         archiving = self._archive_job.current_run or succeed(None)
         return archiving.addTimeout(STOP_TIMEOUT_SECONDS, self._member.clock).addCallback(self._on_stopped)
 
     def _on_stopped(self, _: None) -> None:
+        """Keep abandoned work from writing, and log the most serious thing that the backup lacks."""
         self._timeline_writer.is_closed = True
         self._report_incidents()
         lacks_snapshot = self._has_archive_gap and not self._is_snapshot_presumed
@@ -348,6 +360,7 @@ class BackupService(Service):
         self._start_due_jobs()
         self._report_incidents()
         now, lag = self._clock.seconds(), self.status().lag_seconds
+        # A continuing problem counts as a failure again and again, so that alerts on the counter keep firing.
         if now - self._last_counted_time < LAG_WARNING_SECONDS:
             return
         has_incident = now - self._incident_time < INCIDENT_REMINDER_SECONDS
@@ -359,18 +372,14 @@ class BackupService(Service):
         return self._recorder.time_spans.is_up_to_date(self._recorder.time_spans.read_clocks())
 
     def _start_due_jobs(self) -> None:
-        now, recorder = self._clock.seconds(), self._recorder
-        since = recorder.oldest_unarchived_time
-        has_old_entries = since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS
-        has_old_spans = recorder.time_spans.has_spans and now >= self._next_idle_archive_time
-        if (has_old_entries or has_old_spans) and not recorder.queued_segments:
-            recorder.cut_segment()
-            self._next_idle_archive_time = now + IDLE_ARCHIVE_INTERVAL_SECONDS
-        if recorder.queued_segments or not self._is_timeline_open or self._history_recorder.is_due:
+        now = self._clock.seconds()
+        self._cut_segment_if_due(now)
+        if self._recorder.queued_segments or not self._is_timeline_open or self._history_recorder.is_due:
             self._archive_job.start()
         if not self._has_archive_gap:
             self._gap_start_time = None
         elif self._gap_start_time is None:
+            # The lag must keep growing from its present value, even while later entries are uploaded.
             self._gap_start_time = now - self.status().lag_seconds
         if self._is_snapshot_known:
             # Attempts that are bound to fail would only lengthen the first snapshot's backoff.
@@ -378,6 +387,16 @@ class BackupService(Service):
             self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap, is_futile)
         if self._is_timeline_open:
             self._listing_job.start()
+
+    def _cut_segment_if_due(self, now: float) -> None:
+        """While an upload is pending, entries keep accumulating instead of making many small segments."""
+        recorder = self._recorder
+        since = recorder.oldest_unarchived_time
+        has_old_entries = since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS
+        has_old_spans = recorder.time_spans.has_spans and now >= self._next_idle_archive_time
+        if (has_old_entries or has_old_spans) and not recorder.queued_segments:
+            recorder.cut_segment()
+            self._next_idle_archive_time = now + IDLE_ARCHIVE_INTERVAL_SECONDS
 
     def _archive_now(self) -> None:
         self._recorder.cut_segment()
@@ -388,6 +407,7 @@ class BackupService(Service):
         with suppress(EtcdError):  # The lag shows it, and is reported once it is serious.
             await self._confirmation.confirm()
             if not was_up_to_date and self.running:
+                # A new span has begun.  Upload it at once, and take any snapshot that had to wait for it.
                 self._next_idle_archive_time = -inf
                 self._start_due_jobs()
 
@@ -397,6 +417,7 @@ class BackupService(Service):
         self._is_timeline_open = True
         log_event(self._log.info, "backing up", target=self._config.backup_to, timeline=writer.directory)
         if writer.archived_index < recorder.start_index:
+            # The entries in between are no longer in the log, so only a snapshot can close the gap.
             recorder.last_dropped_index = max(recorder.last_dropped_index, recorder.start_index)
         if self.running:
             self._start_due_jobs()
@@ -432,6 +453,7 @@ class BackupService(Service):
     async def _archive_segments(self) -> None:
         if not self._is_timeline_open:
             await self._open_timeline()
+        # The record comes first, because writing it can start a new timeline.
         await self._history_recorder.update()
         await self._upload_queued_segments()
 
@@ -443,6 +465,8 @@ class BackupService(Service):
             )
             self._archive_job.reset_backoff()  # Under load, the queue may stay occupied for long.
             self._log_limiter.forget("archive")
+            # Only a span shows that the backup is up to date.  A member that is cut off may upload old
+            # entries.
             if queue.popleft().segment.time_spans:
                 self._last_success_time = self._environment.wall_clock()
 

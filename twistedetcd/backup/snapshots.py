@@ -72,7 +72,9 @@ class SnapshotScheduler:
         )
         self.on_snapshot_taken: Callable[[], None] = lambda: None
         """Called before the upload.  Timelines can be compared only if their segments reach the snapshot."""
-        self._next_snapshot_time = self._next_retention_time = self._overdue_time = -inf
+        self._next_snapshot_time = self._next_retention_time = -inf
+        self._snapshot_deadline: float | None = None
+        """When the snapshot that is being saved becomes overdue; ``None`` if there is none."""
         self._is_snapshot_due = self._is_snapshot_skipped = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
@@ -82,7 +84,8 @@ class SnapshotScheduler:
     @property
     def is_snapshot_on_schedule(self) -> bool:
         """Whether a snapshot is being taken, for no longer than its size justifies."""
-        return self._member.clock.seconds() < self._overdue_time
+        deadline = self._snapshot_deadline
+        return deadline is not None and self._member.clock.seconds() < deadline
 
     @property
     def has_work(self) -> bool:
@@ -92,6 +95,7 @@ class SnapshotScheduler:
     def schedule_after_existing_snapshot(self) -> None:
         """Count the interval from the snapshot that the timeline has, if any."""
         if (snapshot := self._timeline_writer.snapshot) is not None:
+            # If the clock was set back, a negative age would postpone the next snapshot by as much.
             age = abs(self._environment.wall_clock() - snapshot.time_ms / 1000)
             remaining = self._retention_policy.interval_seconds - age
             self._next_snapshot_time = self._member.clock.seconds() + remaining
@@ -109,8 +113,10 @@ class SnapshotScheduler:
         is_due = has_archive_gap or now >= self._next_snapshot_time
         # A member that is still joining has no state worth saving.
         is_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
-        self._is_snapshot_due, self._is_snapshot_skipped = is_due and not is_futile, is_due and is_futile
+        self._is_snapshot_due = is_due and not is_futile
+        self._is_snapshot_skipped = is_due and is_futile
         if self._is_snapshot_skipped and now >= self._next_retention_time:
+            # Uploads may fail because the target is full, which retention can end.
             self._is_retention_due = True
             pause_seconds = min(self._retention_policy.interval_seconds, SNAPSHOT_RETRY_SECONDS_MAX)
             self._next_retention_time = now + pause_seconds
@@ -135,12 +141,22 @@ class SnapshotScheduler:
             self._requests.pop().errback(StoppedError())
 
     async def _run_due_steps(self) -> None:
+        """
+        Take a snapshot if one is due or requested, and apply retention.
+
+        Retention normally follows a snapshot, which lets an older one expire.  After a start or a failed
+        attempt it runs beforehand too, because the snapshot may need the space.
+        """
         if self._is_retention_due:
-            await self._apply_retention(None)
-        if not (self._is_snapshot_due or self._requests):
-            return
+            await self._apply_retention(verified=None)
+        if self._is_snapshot_due or self._requests:
+            self._is_retention_due = True  # A failed attempt leaves files too.
+            file = await self._take_snapshot_for_requests()
+            await self._apply_retention(verified=file)
+
+    async def _take_snapshot_for_requests(self) -> SnapshotFile:
+        """Take a snapshot, and pass the result to those who requested one before it began."""
         requests, self._requests = self._requests, []
-        self._is_retention_due = True  # A failed attempt leaves files too.
         try:
             file = await self._take_snapshot()
         except Exception as error:
@@ -148,12 +164,13 @@ class SnapshotScheduler:
                 request.errback(StoppedError() if isinstance(error, CancelledError) else error)
             raise
         finally:
-            self._overdue_time = -inf
+            self._snapshot_deadline = None
         for request in requests:
             request.callback(file)
-        await self._apply_retention(file)
+        return file
 
     async def _apply_retention(self, verified: SnapshotFile | None) -> None:
+        """Delete what has expired.  ``verified`` is a snapshot that was just read back, if there is one."""
         self._is_retention_due = False
         try:
             await self._environment.run_in_thread(
@@ -186,13 +203,16 @@ class SnapshotScheduler:
     async def _take_snapshot(self) -> SnapshotFile:
         member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
         started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
+        # The listing precedes the read, so that the member has every write that its peers had uploaded.
         timelines = await self._find_timelines_to_compare()
         await member.reads.wait_for_read_index(for_learners=True)
+        # A record can start a new timeline, so it precedes the count.  Any later break voids the snapshot.
         await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()
         time_ms = ceil(self._environment.wall_clock() * 1000)
-        self._overdue_time = member.clock.seconds() + db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
+        allowed_seconds = db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
+        self._snapshot_deadline = member.clock.seconds() + allowed_seconds
         self.on_snapshot_taken()
         if timelines is not None:
             self._must_compare_with_other_timelines = False

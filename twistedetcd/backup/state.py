@@ -53,12 +53,12 @@ class TimelineState(NamedTuple):
         try:
             fields = json.loads(content)
             state = cls(
-                fields["timeline"],
-                int(fields["archived"]),
-                int(fields["reserved"]),
-                next(iter(parse_segment_names([fields["last"]])), None),
-                tuple(parse_segment_names(fields["unconfirmed"])),
-                fields.get("history", ""),
+                timeline_id=fields["timeline"],
+                archived_index=int(fields["archived"]),
+                reserved_index=int(fields["reserved"]),
+                last_segment=next(iter(parse_segment_names([fields["last"]])), None),
+                unconfirmed_segments=tuple(parse_segment_names(fields["unconfirmed"])),
+                history_id=fields.get("history", ""),
             )
             return state if _match_timeline_id(state.timeline_id) else None
         except (ValueError, KeyError, TypeError):

@@ -31,10 +31,13 @@ def has_continued(end_ms: int, upload_counts: Mapping[str, int], successor: Hist
         successor: The record of the automatic restore, or else the successor's first record.
     """
     if known := dict(successor.upload_counts):
-        excess = max((count - known.get(name, 0) for name, count in upload_counts.items()), default=0)
-        lower, upper = 0, LATE_UPLOADS_MAX
-    else:
-        excess, lower, upper = end_ms - successor.time_ms, OVERLAP_MS_MIN, OVERLAP_MS_MAX
-    return (
-        Continuation.NO if excess <= lower else Continuation.YES if excess > upper else Continuation.UNCLEAR
-    )
+        late_uploads = max((count - known.get(name, 0) for name, count in upload_counts.items()), default=0)
+        return _classify(late_uploads, no_max=0, unclear_max=LATE_UPLOADS_MAX)
+    overlap_ms = end_ms - successor.time_ms
+    return _classify(overlap_ms, no_max=OVERLAP_MS_MIN, unclear_max=OVERLAP_MS_MAX)
+
+
+def _classify(evidence: int, no_max: int, unclear_max: int) -> Continuation:
+    if evidence <= no_max:
+        return Continuation.NO
+    return Continuation.UNCLEAR if evidence <= unclear_max else Continuation.YES

@@ -14,7 +14,7 @@ from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restores
 from twistedetcd.backup.records import HistoryRecord, read_restore_records
 from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, Situation, TargetFacts, UnlinkedSnapshot
 from twistedetcd.backup.targets import Target
-from twistedetcd.backup.time_spans import state_change_kind
+from twistedetcd.backup.time_spans import changes_restored_state
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_restore_point
 from twistedetcd.errors import BackupError, BackupKeyError
@@ -61,6 +61,7 @@ def describe_restores(
     is_ours: OwnerTest, records: Sequence[HistoryRecord], damaged: Mapping[str, str]
 ) -> TargetFacts:
     """Return the facts in the results of `read_restore_records`."""
+    # Each restore begins above all earlier revisions, so this puts the latest first without a clock.
     records = sorted(records, key=lambda one: one.first_revision, reverse=True)
     return TargetFacts(
         our_restores=[one for one in records if is_ours(one)],
@@ -86,28 +87,40 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
     described = [describe_history(partial(_is_ours, config), one, restores) for one in histories]
     rivals = [one for one in Situation(target=replace(restores, histories=described)).current if one.is_ours]
     for history, facts in zip(histories, described, strict=True):
-        planned = None
-        if len(rivals) > 1 and facts in rivals:
+        if len(rivals) > 1 and facts in rivals:  # An operator will have to choose.
             facts = with_size(facts, history)
-        if facts.is_ours and facts.has_had_snapshot:
-            try:
-                planned = _plan(config, history)
-            except BackupKeyError as error:
-                facts = replace(facts, missing_key=str(error))
-            except BackupError as error:
-                facts = replace(facts, obstacle=str(error))
-        elif facts.unreadable_timelines:  # Only its entries can show whether it took writes.
-            facts = replace(facts, missing_key=facts.unreadable_timelines[0])
+        facts, planned = _try_planning(config, facts, history)
+        # The damage is added last, because planning reads files too.
         own = [one.timeline for one in history.timelines]
         facts = replace(facts, damage=next((text for one in own for text in damage[one]), ""))
         names[facts] = frozenset(one.directory + name for one in own for name in one.file_names)
         if planned is not None:
             plans[facts] = planned
+    return Survey(replace(restores, histories=list(names)), plans, _digest_our_files(names, restores))
+
+
+def _try_planning(
+    config: Config, facts: HistoryFacts, history: BackupHistory
+) -> tuple[HistoryFacts, Plans | None]:
+    """Return the facts and the plans of a history of ours.  If planning fails, the facts say why."""
+    if facts.is_ours and facts.has_had_snapshot:
+        try:
+            return facts, _plan(config, history)
+        except BackupKeyError as error:
+            return replace(facts, missing_key=str(error)), None
+        except BackupError as error:
+            return replace(facts, obstacle=str(error)), None
+    if facts.unreadable_timelines:  # Only its entries can show whether it took writes.
+        return replace(facts, missing_key=facts.unreadable_timelines[0]), None
+    return facts, None
+
+
+def _digest_our_files(names: Mapping[HistoryFacts, frozenset[str]], restores: TargetFacts) -> int:
+    """Return `Survey.file_digest`, given the names of the files of each history."""
     ours = [one for one in names if one.is_ours]
     watched = (names[one] for one in names if one.is_ours or any(map(one.descends_from, ours)))
     # An operator's choice is no sign of a running member, so it does not restart the quiet period.
-    file_digest = hash((frozenset(watched), len(restores.our_restores) - len(restores.keeps)))
-    return Survey(replace(restores, histories=list(names)), plans, file_digest)
+    return hash((frozenset(watched), len(restores.our_restores) - len(restores.keeps)))
 
 
 def _is_ours(config: Config, record: HistoryRecord) -> bool:
@@ -149,9 +162,14 @@ def describe_history(is_owner: OwnerTest, history: BackupHistory, restores: Targ
     # Only the newest record counts, so that an operator can correct a token that two clusters shared.
     our_id = next((one.timeline.id for one in coverages if one.records and is_owner(one.records[-1])), "")
     is_ours = bool(our_id)
+    # The link of a snapshot remains if its files are lost.
     has_had_snapshot = any(
         one.snapshots or any(file.snapshot_digest for file in one.segments) for one in timelines
     )
+    first_revision = max([1, *(one.first_revision for one in history.records)])  # An empty store has 1.
+    has_writes = highest_revision > first_revision
+    if not has_writes and is_ours and not has_had_snapshot:  # Only then is it worth reading the entries.
+        has_writes = any(map(_has_other_changes, timelines))
     return HistoryFacts(
         lineage_ids=tuple(dict.fromkeys((*history.lineage_ids, *restored_ids))),
         ids=ids,
@@ -164,8 +182,7 @@ def describe_history(is_owner: OwnerTest, history: BackupHistory, restores: Targ
         end_ms=history.end_ms,
         last_activity_ms=max(one.last_activity_ms for one in coverages),
         has_had_snapshot=has_had_snapshot,
-        has_writes=highest_revision > max([1, *(one.first_revision for one in history.records)])
-        or (is_ours and not has_had_snapshot and any(map(_has_other_changes, timelines))),
+        has_writes=has_writes,
         unreadable_timelines=tuple(filter(None, (one.missing_key for one in timelines))),
         has_readable_snapshot=any(one.snapshots and not one.missing_key for one in timelines),
         has_damaged_record=any(len(one.records) < len(one.timeline.record_names) for one in coverages),
@@ -176,12 +193,13 @@ def _has_other_changes(timeline: Timeline) -> bool:
     """Return whether users, roles or leases may have changed, which takes no revision."""
     try:
         entries = timeline.read_entries(0, timeline.last_index)
-        return any(not entry.type and state_change_kind(entry) for entry, _ in entries)
+        return any(changes_restored_state(entry) for entry, _ in entries)
     except BackupError:
         return True
 
 
 def _plan(config: Config, history: BackupHistory) -> Plans:
+    """Return the plans for the point in ``--restore-if-empty``, or raise `BackupError`."""
     point, warnings = RestorePoint(*parse_restore_point(config.restore_if_empty or LATEST)), list[str]()
     # The restored cluster could reach a later time, and would return to it at the next disaster.
     if point.time_ms is not None and point.time_ms > history.end_ms:

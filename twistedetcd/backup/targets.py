@@ -143,12 +143,15 @@ class RetryingTarget:
         delays = iter(RETRY_DELAYS_SECONDS)
         while True:
             try:
+                # A listing has no order and cannot be resumed, so it must be complete before the caller sees
+                # it.
                 return iter(list(self._target.names(directory, after, prefix)))
             except OSError as error:
                 self._wait_or_raise(error, delays)
 
     def _wait_or_raise(self, error: OSError, delays: Iterator[float]) -> None:
-        if isinstance(error, FileNotFoundError | PermissionError) or (delay := next(delays, None)) is None:
+        is_permanent = isinstance(error, FileNotFoundError | PermissionError)
+        if is_permanent or (delay := next(delays, None)) is None:
             raise error
         self._sleep(delay)
 
@@ -185,6 +188,7 @@ class DirectoryTarget:
                 raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory))
             make_directory(self._files, str(path.parent))
         self._require_free_space(str(path.parent), content)
+        # The file gets its name only once its content is durable, so a crash leaves at most a partial file.
         try:
             with adding_path_to_errors(str(path)), create_private_file(partial) as file:
                 shutil.copyfileobj(content, file, CHUNK_BYTES)
@@ -198,6 +202,9 @@ class DirectoryTarget:
         self._files.sync_directory(str(path.parent))
 
     def _require_free_space(self, directory: str, content: IO[bytes]) -> None:
+        """
+        Raise ``MemberError`` unless the content fits, and leaves space for the WAL on a shared file system.
+        """
         size = remaining_bytes(content)
         member_devices = set()
         for one in self.member_directories:
@@ -225,7 +232,7 @@ class DirectoryTarget:
             if not entry.is_dir():
                 if entry.name > after and entry.name.startswith(prefix):
                     yield entry.name
-            elif entry.name != "lost+found":
+            elif entry.name != "lost+found":  # At the top of a volume, only root may read it.
                 nested = (f"{entry.name}/{name}" for name in self.names(f"{directory}{entry.name}/"))
                 yield from (name for name in nested if name > after and name.startswith(prefix))
 

@@ -111,6 +111,7 @@ class TimeSpanTracker:
         return (
             self._open_span is not None
             and self.confirmed_at is not None
+            # A span ends if the clock is set back.
             and now.wall_ms >= self._span_end_ms
             and now.is_shortly_after(self.confirmed_at)
         )
@@ -132,6 +133,7 @@ class TimeSpanTracker:
             self._change_index = self._non_key_change_index = self._last_index
             self._extend_span(now)
             return
+        # Their times are unknown, so the next span must say which of them were the last to change anything.
         self._close_span()
         for entry in reversed(entries):
             if kind := state_change_kind(entry):
@@ -152,8 +154,15 @@ class TimeSpanTracker:
             return False
         if not self.is_up_to_date(now):
             self._close_span()
-            index, changes = self._last_index, (self._change_index, self._non_key_change_index)
-            self._open_span = TimeSpan(now.wall_ms, now.wall_ms, index, index, *changes, leader_samples)
+            self._open_span = TimeSpan(
+                start_ms=now.wall_ms,
+                end_ms=now.wall_ms,
+                start_index=self._last_index,
+                end_index=self._last_index,
+                change_index=self._change_index,
+                non_key_change_index=self._non_key_change_index,
+                leader_samples=leader_samples,
+            )
         self.confirmed_at = sent_at
         self._extend_span(now)
         return True
@@ -161,6 +170,7 @@ class TimeSpanTracker:
     def take_spans(self, last_index: int) -> list[TimeSpan]:
         """Remove and return the spans that need no entry after ``last_index``."""
         if self._open_span is not None and self._span_end_index <= last_index:
+            # The open span is split: its past can be uploaded, and the rest continues from its end.
             self._close_span()
             end_ms, end_index = self._span_end_ms, self._span_end_index
             self._open_span = TimeSpan.continuation(end_ms, end_ms, end_index, end_index)
@@ -173,11 +183,17 @@ class TimeSpanTracker:
         self._span_end_ms, self._span_end_index, self._has_span_grown = now.wall_ms, self._last_index, True
 
     def _close_span(self) -> None:
+        """End the open span.  A continuation that was never extended says nothing, and is dropped."""
         if self._open_span is not None and self._has_span_grown:
             self._closed_spans.append(
                 self._open_span._replace(end_ms=self._span_end_ms, end_index=self._span_end_index)
             )
         self._open_span, self._has_span_grown = None, False
+
+
+def changes_restored_state(entry: Entry) -> bool:
+    """Return whether a restore that lacks an entry differs.  It replaces the membership in any case."""
+    return not entry.type and bool(state_change_kind(entry))
 
 
 def state_change_kind(entry: Entry) -> str:

@@ -18,7 +18,7 @@ It also has one key or none, so the same happens when that changes.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import file_digest, sha256
 from io import BufferedRandom, BytesIO
@@ -131,7 +131,7 @@ class TimelineWriter:
         self.previous_key_id = parse_key_id(state.timeline_id) if state else ""
         self.record: HistoryRecord | None = None
         if state is not None and _is_of_replaced_history(state, log_end.history):
-            state = None
+            state = None  # The log of another history is not compared with that archive.
         self.has_diverged = state is not None and state.reserved_index > log_end.last_index
         self.is_new_timeline = state is None or self.has_diverged or self.previous_key_id != self._key_id
         if state is None or self.is_new_timeline:
@@ -173,19 +173,22 @@ class TimelineWriter:
     def find_snapshot(self) -> None:
         """Find the snapshot that earlier runs have left.  Call it after `open`, and before `add_snapshot`."""
         timeline = self._list_timeline(self._opened_state)
-        span_ends_ms = [file.time_span_ms[1] for file in timeline.segments if file.time_span_ms]
-        self.previous_run_end_ms = max(
-            [0, *span_ends_ms[-1:], *(one.time_ms for one in timeline.snapshots[-1:])]
-        )
+        spans_ms = [file.time_span_ms for file in timeline.segments if file.time_span_ms]
+        _, last_span_end_ms = spans_ms[-1] if spans_ms else (0, 0)
+        last_snapshot_ms = timeline.snapshots[-1].time_ms if timeline.snapshots else 0
+        self.previous_run_end_ms = max(last_span_end_ms, last_snapshot_ms)
+        snapshots = timeline.present_snapshots
         with self._chain_lock:
-            for newest in timeline.present_snapshots[-1:]:
-                if not self.chain_break_count and timeline.is_linked_to_end(newest):
-                    self.snapshot = newest
+            # The listing shows the chain as `open` found it, so any break makes its snapshot useless.
+            if snapshots and not self.chain_break_count and timeline.is_linked_to_end(snapshots[-1]):
+                self.snapshot = snapshots[-1]
 
     def _continue_format_1_archive(self) -> None:
+        """Find the end of what release 0.2.0 has archived, if anything.  Its state names no segment."""
         timeline = self._list_timeline(self._state)
-        indexes = [file.last_index for file in timeline.segments if not file.sequence]
-        snapshot_indexes = [one.last_index for one in timeline.snapshots if not one.digest]
+        indexes = [file.last_index for file in timeline.segments if file.is_format_1]
+        snapshot_indexes = [one.last_index for one in timeline.snapshots if one.is_format_1]
+        # This member reserved every index before it uploaded a file with it.
         if max([0, *indexes, *snapshot_indexes]) > self._state.reserved_index:
             self._leave_timeline_to_other_writer()
             return
@@ -204,11 +207,12 @@ class TimelineWriter:
             self._leave_timeline_to_other_writer()
         elif successors:
             self._advance_to(successors[-1])
-        elif state.last_segment not in (None, self._lost_segment, *listed):
-            self._lost_segment = state.last_segment
+        elif state.last_segment is not None and state.last_segment not in (self._lost_segment, *listed):
+            self._lost_segment = state.last_segment  # so that its loss is reported only once
             self._report_lost_files()
 
     def _advance_to(self, file: SegmentFile) -> None:
+        """Make an uploaded segment the end of the chain.  The state is saved before the next upload."""
         self._last_archived_segment = self._attempted_segments.get(file, self._last_archived_segment)
         self._attempted_segments.clear()
         self._state = self._state._replace(
@@ -234,6 +238,7 @@ class TimelineWriter:
         )
 
     def _break_chain(self) -> None:
+        """Forget the files that the timeline was known to have, so that each is written again."""
         self.snapshot, self.record, self._has_format_marker = None, None, False
         self.chain_break_count += 1
 
@@ -244,17 +249,14 @@ class TimelineWriter:
             if self.has_diverged:
                 return
             timeline, timeless = self._list_timeline(self._state, RECORD_PREFIX), record._replace(time_ms=0)
-            if self._state.history_id in record.ancestor_ids and timeline.record_names:
+            is_history_replaced = self._state.history_id in record.ancestor_ids
+            if is_history_replaced and timeline.record_names:  # A timeline belongs to one history.
                 self._state = self._new_state(record.history_id)
                 self._break_chain()
                 timeline = self._list_timeline(self._state, RECORD_PREFIX)
             self._state = self._state._replace(history_id=record.history_id)
             self._save_state()
-            last = None
-            with suppress(BackupError):  # A new record takes its place, and ``backup verify`` reports it.
-                for name in timeline.record_names[-1:]:
-                    last = timeline.read_record(name)._replace(time_ms=0)
-            if last != timeless:
+            if _read_last_record_without_time(timeline) != timeless:
                 prefix = next_record_name_prefix(timeline.file_names)
                 write_record(self._backup_target, self.directory + prefix, record)
             self.record = timeless
@@ -263,35 +265,42 @@ class TimelineWriter:
         """Upload what is not archived yet of a segment.  After a failure, repeat with the same segment."""
         with self._chain_lock:
             self._find_end_of_chain()
-            if segment is not self._last_archived_segment:
-                self._append(segment, "", segment.last_index)
+            if segment is not self._last_archived_segment:  # An attempt that raised may have succeeded.
+                self._append(segment, snapshot_digest="", reserved_index=segment.last_index)
         self._check_snapshot_exists()
 
     def _append(self, complete: Segment, snapshot_digest: str, reserved_index: int) -> None:
-        """Upload a segment as the successor of the last one.  The caller holds the lock."""
-        state, segment = self._state, complete.without_entries_through(self.archived_index)
-        content, previous = encode_segment(segment, self._salt), state.last_segment
-        file = SegmentFile(
-            previous.sequence + 1 if previous else 1,
-            segment.first_index,
-            segment.last_index,
-            segment.revision,
-            _time_span_for_name(segment),
-            snapshot_digest,
-            previous.digest if previous else NO_PREDECESSOR,
-        )
-        file = file._replace(digest=file.compute_digest(content))
-        unconfirmed = (*(one for one in state.unconfirmed_segments if one != file), file)
-        self._state = state._replace(
-            reserved_index=max(state.reserved_index, reserved_index),
-            unconfirmed_segments=unconfirmed[-UNCONFIRMED_SEGMENTS_MAX:],
-        )
-        self._save_state()
+        """
+        Upload a segment as the successor of the last one.  The caller holds the lock.
+
+        Args:
+            complete: The segment.  Its entries that are archived already are left out.
+            snapshot_digest: The snapshot that the segment links to the chain; empty if there is none.
+            reserved_index: The last index in the segment or in that snapshot.
+        """
+        segment = complete.without_entries_through(self.archived_index)
+        content = encode_segment(segment, self._salt)
+        file = _name_segment(segment, content, self._state.last_segment, snapshot_digest)
+        # The state comes first.  After a crash, a segment that it does not name looks like another copy's.
+        self._reserve(file, reserved_index)
+        # So does the marker.  Without it, release 0.2.0 would ignore the segment and restore stale data.
         self._write_format_marker()
         if not snapshot_digest:
+            # If the upload raises but completes, this lets `add_segment` recognize its repetition.  A link is
+            # never repeated, and must not take the place of the last segment from `add_segment`.
             self._attempted_segments[file] = complete
         self._upload_file(self.directory + file.name, content)
         self._advance_to(file)
+
+    def _reserve(self, file: SegmentFile, index: int) -> None:
+        """Save in the state that the upload of a segment begins, and that the archive may reach an index."""
+        state = self._state
+        unconfirmed = (*(one for one in state.unconfirmed_segments if one != file), file)
+        self._state = state._replace(
+            reserved_index=max(state.reserved_index, index),
+            unconfirmed_segments=unconfirmed[-UNCONFIRMED_SEGMENTS_MAX:],
+        )
+        self._save_state()
 
     def _save_state(self) -> None:
         if self.is_closed:
@@ -307,6 +316,7 @@ class TimelineWriter:
             self._is_state_unsaved = False
 
     def _write_format_marker(self) -> None:
+        """Write the `FORMAT_MARKER_FILE` unless it exists.  No file of a timeline is ever replaced."""
         if not self._has_format_marker:
             try:
                 with suppress(BackupError):  # It cannot be decrypted, but only its presence matters.
@@ -359,6 +369,8 @@ class TimelineWriter:
         directory = self.directory
         with database:
             database.seek(0)
+            # As in etcd's snapshots, the file ends with the hash of what precedes it.  The name and the
+            # checksum file have the hash of the whole file, including that end.
             digest = file_digest(database, sha256)
             database.write(digest.digest())
             digest.update(digest.digest())
@@ -372,13 +384,16 @@ class TimelineWriter:
             raise BackupError(
                 f"{directory}{file.name} was damaged when it was read back; check the backup storage"
             )
+        # The checksum file marks the snapshot as verified, and the link makes it count.  If a crash comes
+        # before either, retention finds the snapshot abandoned.
         checksum_line = f"{digest.hexdigest()}  {file.name}\n"
         self._upload_file(directory + file.name + CHECKSUM_SUFFIX, checksum_line.encode())
         with self._chain_lock:
             self._find_end_of_chain()
             if chain_break_count != self.chain_break_count:
                 raise BackupError(f"{directory} changed while a snapshot was being saved in it")
-            self._append(Segment(self.archived_index + 1), file.name_digest, index)
+            link = Segment(first_index=self.archived_index + 1)  # It has no entries.
+            self._append(link, snapshot_digest=file.name_digest, reserved_index=index)
             self.snapshot = file
         return file
 
@@ -399,16 +414,23 @@ class TimelineWriter:
                 return
             self._delete_files(timeline, [one for one in timeline.file_names if one.endswith(PARTIAL_SUFFIX)])
         self._delete_files(timeline, snapshot_file_names(abandoned_snapshots(timeline)))
-        snapshots, unusable = timeline.present_snapshots, list[SnapshotFile]()
-        while snapshots:
-            kept = policy.select_snapshots(timeline, snapshots)
-            if kept == snapshots or snapshots[-1] == verified or self._is_intact(timeline, snapshots[-1]):
-                self._delete_files(timeline, expired_file_names(timeline, kept + unusable))
-                break
-            unusable.append(snapshots.pop())
+        self._delete_expired_files(timeline, policy, verified)
         if verified is not None:  # After an upload, this run's own check is over.
             with suppress(OSError):  # A bucket may lock recent files, and the next snapshot tries again.
                 self._delete_files(timeline, upload_check_names(timeline))
+
+    def _delete_expired_files(
+        self, timeline: Timeline, policy: RetentionPolicy, verified: SnapshotFile | None
+    ) -> None:
+        """Apply the policy to the snapshots up to the newest intact one.  Damaged later ones stay too."""
+        snapshots, unusable = timeline.present_snapshots, list[SnapshotFile]()
+        while snapshots:
+            kept, newest = policy.select_snapshots(timeline, snapshots), snapshots[-1]
+            # Reading a snapshot is slow, so it is done only if another would be deleted in its favor.
+            if kept == snapshots or newest == verified or self._is_intact(timeline, newest):
+                self._delete_files(timeline, expired_file_names(timeline, kept + unusable))
+                return
+            unusable.append(snapshots.pop())
 
     def delete_expired_timelines(
         self, is_removed: Callable[[str], bool], now_ms: int, verified: SnapshotFile | None
@@ -422,19 +444,9 @@ class TimelineWriter:
             verified: A snapshot that was just read back.  Any other is read before anything is deleted.
         """
         directory = self.directory
-        timelines = find_timelines(self._backup_target, directory.partition("/")[0] + "/")
-        # A damaged file keeps a timeline from expiring at most, and ``backup verify`` reports it.
-        coverages = [Coverage(one, lambda _: None) for one in timelines]
-        # The branches of two writers share their files, and may belong to different histories.
-        directory_counts = Counter(one.directory for one in timelines)
-        expired = [
-            timeline
-            for history in (group_by_history(coverages) if len(coverages) > 1 else ())
-            for own in history.timelines
-            if own.timeline.directory == directory and own.ranges
-            for timeline in expired_timelines(history, own, is_removed, now_ms)
-            if directory_counts[timeline.directory] == directory_counts[directory] == 1
-        ]
+        cluster_directory = directory.partition("/")[0] + "/"
+        timelines = find_timelines(self._backup_target, cluster_directory)
+        expired = list(_find_expired_timelines(timelines, directory, is_removed, now_ms))
         if not expired:
             return []
         [own_timeline] = (one for one in timelines if one.directory == directory)
@@ -448,6 +460,9 @@ class TimelineWriter:
         return [timeline.directory for timeline in expired]
 
     def _is_intact(self, timeline: Timeline, snapshot: SnapshotFile) -> bool:
+        """
+        Read a snapshot to check it.  If the current one is damaged, forget it, so that another is taken.
+        """
         try:
             deque(timeline.read_snapshot(snapshot), maxlen=0)
         except BackupError as error:
@@ -468,6 +483,49 @@ class TimelineWriter:
         self._backup_target.write(path, BytesIO(content))
 
 
+def _name_segment(
+    segment: Segment, content: bytes, previous: SegmentFile | None, snapshot_digest: str
+) -> SegmentFile:
+    """Return the name of an encoded segment as the successor of ``previous``."""
+    file = SegmentFile(
+        sequence=previous.sequence + 1 if previous else 1,
+        first_index=segment.first_index,
+        last_index=segment.last_index,
+        revision=segment.revision,
+        time_span_ms=_time_span_for_name(segment),
+        snapshot_digest=snapshot_digest,
+        previous_digest=previous.digest if previous else NO_PREDECESSOR,
+    )
+    return file._replace(digest=file.compute_digest(content))
+
+
+def _find_expired_timelines(
+    timelines: Sequence[Timeline], own_directory: str, is_removed: Callable[[str], bool], now_ms: int
+) -> Iterator[Timeline]:
+    """Yield the `expired_timelines` of the history to which the timeline in ``own_directory`` belongs."""
+    if len(timelines) <= 1:
+        return
+    # A damaged file keeps a timeline from expiring at most, and ``backup verify`` reports it.
+    coverages = [Coverage(one, warn=lambda _: None) for one in timelines]
+    branch_counts = Counter(one.directory for one in timelines)
+    for history in group_by_history(coverages):
+        for own in history.timelines:
+            if own.timeline.directory == own_directory and own.ranges:
+                for timeline in expired_timelines(history, own, is_removed, now_ms):
+                    # The branches of two writers share their files, and may belong to different histories.
+                    if branch_counts[timeline.directory] == branch_counts[own_directory] == 1:
+                        yield timeline
+
+
+def _read_last_record_without_time(timeline: Timeline) -> HistoryRecord | None:
+    if not timeline.record_names:
+        return None
+    try:
+        return timeline.read_record(timeline.record_names[-1])._replace(time_ms=0)
+    except BackupError:
+        return None  # A new record takes its place, and ``backup verify`` reports it.
+
+
 def _check_restorable(timeline: Timeline, index: int, verified: SnapshotFile | None) -> None:
     """Read a timeline's newest snapshot and the entries from there to ``index``, or raise `BackupError`."""
     newest = timeline.snapshots[-1]
@@ -481,22 +539,24 @@ def _check_restorable(timeline: Timeline, index: int, verified: SnapshotFile | N
 
 def _is_of_replaced_history(state: TimelineState, history: History) -> bool:
     """Return whether the data directory was recovered after it wrote to a timeline."""
+    # A recovery draws a new ID.  It cannot list the old history as an ancestor if that had no ID.
     has_begun_here = history.is_new and not history.name and bool(history.id)
     return state.history_id in history.ancestor_ids or (has_begun_here and state.history_id != history.id)
 
 
 def _time_span_for_name(segment: Segment) -> tuple[int, int] | None:
     """Return the times of a segment's span if they and its indexes say everything about it."""
-    for span in segment.time_spans[:1]:
-        plain = TimeSpan.continuation(span.start_ms, span.end_ms, segment.first_index - 1, segment.last_index)
-        if list(segment.time_spans) == [plain]:
-            return span.start_ms, span.end_ms
-    return None
+    if len(segment.time_spans) != 1:
+        return None
+    [span] = segment.time_spans
+    plain = TimeSpan.continuation(span.start_ms, span.end_ms, segment.first_index - 1, segment.last_index)
+    return (span.start_ms, span.end_ms) if span == plain else None
 
 
 def _snapshot_revision(reader: DBSnapshotReader) -> int:
     """Return a snapshot's revision.  Reads every record, and so checks the file's structure."""
     last = {bucket: deque(reader.pairs(bucket), maxlen=1) for bucket in reader.buckets}
+    # A compaction may have removed the newest record, if that was a deletion.  An empty store has revision 1.
     compactions = [
         value
         for key, value in reader.pairs(META)

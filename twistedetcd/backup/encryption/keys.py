@@ -79,6 +79,7 @@ def read_keys(path: str, flag: str) -> BackupKeys:
     except OSError as error:
         raise ConfigError(f"{flag}: cannot read {path}: {error.strerror}") from error
     try:
+        # A pipe cannot be read again, so it leaves no path for `BackupKeys.check_file`.
         return BackupKeys(_parse_secrets(content), os.path.abspath(path) if os.path.isfile(path) else "")
     except ValueError as error:
         raise ConfigError(f"{flag}: {path} {error}") from None
@@ -90,6 +91,7 @@ def _require_library() -> None:
 
 
 def _parse_secrets(content: bytes) -> list[str]:
+    """Return the keys in a key file, or raise `ValueError` with a reason that reads well after its path."""
     if len(content) > KEY_FILE_BYTES_MAX:
         raise ValueError(f"is too large for a key file; {_USE_KEY_FILE}")
     # Windows PowerShell redirects output as UTF-16.

@@ -63,6 +63,9 @@ class _CopyThread:
         self._thread = Thread(target=self._run, name="backup-encryption", daemon=True)
 
     def exchange(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """
+        Feed the chunks to the thread, and yield its output.  The thread also ends if the caller stops early.
+        """
         self._thread.start()
         try:
             for _ in range(2):  # The thread has work while the caller handles a chunk.
@@ -92,6 +95,7 @@ class _CopyThread:
             _running.discard(self)
 
     def _read_slices(self) -> Iterator[memoryview]:
+        """Yield the input to the copy function, and pass on its output after each chunk."""
         while chunk := self._inputs.get():
             for start in range(0, len(chunk), SLICE_BYTES):
                 time.sleep(0)  # Otherwise the reactor waits 5 ms for the GIL after each system call.
@@ -101,6 +105,9 @@ class _CopyThread:
             raise EOFError("the stream was abandoned")
 
     def _send_output(self) -> None:
+        """
+        Pass on what was written since the last call.  The buffer is reused, so its old end is cut off first.
+        """
         self._written.truncate()
         with self._written.getbuffer() as content:
             self._outputs.put(bytes(content))

@@ -58,7 +58,8 @@ class EncryptedTarget:
 
     def _write_encrypted(self, name: str, content: IO[bytes]) -> tuple[bytes, int]:
         """Return the SHA-256 of the content and the CRC-32C of the encrypted file."""
-        size_bytes, before, after = remaining_bytes(content), sha256(), _Checksum()
+        before, after = sha256(), _Checksum()
+        size_bytes = remaining_bytes(content)
         size_bytes += size_bytes // 4096 + 1024  # age adds 16 bytes to each 64 KiB, and a header.
         plain = _observe(iter(partial(content.read, CHUNK_BYTES), b""), before.update)
         with closing(stream_through(self._encrypt, plain)) as encrypted:
@@ -72,6 +73,7 @@ class EncryptedTarget:
             offset = max(0, offset - len(chunk))
 
     def _read_from_start(self, name: str) -> Iterator[bytes]:
+        """Yield a file's content, which is decrypted if it begins like an age file."""
         rest, start = self._target.read(name), b""
         while len(start) < len(AGE_MAGIC) and (chunk := next(rest, None)) is not None:
             start += chunk
@@ -79,6 +81,7 @@ class EncryptedTarget:
         try:
             yield from stream_through(self._decrypt, chunks) if start.startswith(AGE_MAGIC) else chunks
         except DecryptionError as error:
+            # age gives one error for a wrong key and a damaged header.  The timeline's name tells them apart.
             if error.is_in_header and parse_key_id(name.rpartition("/")[0]) not in self.key_ids:
                 raise BackupKeyError(f"{name} is encrypted, and no key in the key file fits") from error
             raise BackupError(f"{name} is damaged: it cannot be decrypted ({error})") from error
