@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.snap.test_record_stream import content, load, random_store, stream_of
 from twistedetcd.backends import lmdb as lmdb_backend
+from twistedetcd.backends import lmdb_map_size
 from twistedetcd.backends.lmdb import LMDBBackend, LMDBFactory, is_lmdb_file
 from twistedetcd.backends.pacing import ITEMS_PER_PART
 from twistedetcd.errors import BackendError, StoreDamagedError
@@ -425,8 +426,8 @@ class ReservationTests(SynchronousTestCase):
 
         self.patch(lmdb, "open", open_lmdb)
         self.patch(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
-        self.patch(lmdb_backend, "DEFAULT_MAP_BYTES", self.full_bytes)
-        self.patch(lmdb_backend, "_first_free_bytes", None)
+        self.patch(lmdb_map_size, "DEFAULT_MAP_BYTES", self.full_bytes)
+        self.patch(lmdb_map_size, "_first_free_bytes", None)
 
     def open(self) -> LMDBBackend:
         backend = LMDBBackend(self.directory)
@@ -435,7 +436,7 @@ class ReservationTests(SynchronousTestCase):
 
     def test_nothing_but_the_map_is_reserved_if_the_system_grants_it(self):
         self.assertIsNone(self.open().reduced_map_bytes)
-        self.assertEqual([lmdb_backend.MAP_BYTES_MIN, self.full_bytes], self.reserved)
+        self.assertEqual([lmdb_map_size.MAP_BYTES_MIN, self.full_bytes], self.reserved)
 
     def test_disk_that_fills_up_within_a_new_header_is_not_reported_as_damage(self):
         open_environment = lmdb.open

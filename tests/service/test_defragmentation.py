@@ -78,7 +78,7 @@ class DefragmentationTests(ServiceCase):
     @inlineCallbacks
     def test_limited_address_space_lowers_the_quota_and_allows_defragmentation(self) -> Any:
         with mock.patch.multiple(
-            "twistedetcd.backends.lmdb",
+            "twistedetcd.backends.lmdb_map_size",
             _is_address_space_unlimited=lambda: False,
             _address_space_bytes_per_map=lambda free_bytes: 400 << 20,
         ):
