@@ -76,6 +76,7 @@ class BerkeleyDBView:
         names = [prefix + key for key in keys]
         try:
             with self._backend.environment_mutex:
+                # A key from the bound on was added after this view began, and the undo log does not hide it.
                 found = [undo[name] if name in undo else get(name) for name in names if name < end]
         except (db.DBError, OSError) as error:
             raise self._backend.translate_read_error(error) from error
@@ -91,7 +92,8 @@ class BerkeleyDBView:
             for key, value in records:
                 if value is not None:
                     yield key[len(prefix) :], value
-            position = records[-1][0] + b"\0"
+            last_key, _ = records[-1]
+            position = last_key + b"\0"  # the smallest key after it
 
     def _scan_next_records(self, start: bytes, end: bytes) -> Sequence[tuple[bytes, bytes | None]]:
         """
@@ -105,7 +107,8 @@ class BerkeleyDBView:
                 records = self._backend.record_file.items(
                     start, changed, _RECORDS_PER_MUTEX_HOLD_MAX, _BYTES_PER_MUTEX_HOLD_MAX
                 )
-                return records if records or changed == end else [(changed, self._undo_log[changed])]
+                is_changed_key_next = not records and changed != end
+                return [(changed, self._undo_log[changed])] if is_changed_key_next else records
         except (db.DBError, OSError) as error:
             raise self._backend.translate_read_error(error) from error
 
@@ -151,14 +154,7 @@ class BerkeleyDBBackend:
             _prepare_environment_directory(home)
             if os.path.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
                 raise store_damaged_error(home, "its file is truncated")
-            environment.set_cachesize(cache_bytes >> 30, cache_bytes & (1 << 30) - 1)
-            environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
-            environment.log_set_config(db.DB_LOG_AUTO_REMOVE, 1)
-            subsystems = db.DB_INIT_TXN | db.DB_INIT_LOG | db.DB_INIT_MPOOL
-            environment.open(
-                home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
-            )
-            environment.memp_sync()  # The file must hold what recovery has redone.
+            _open_and_recover(environment, home, cache_bytes)
             if os.path.exists(path) and has_lost_pages(path):
                 raise store_damaged_error(home, "pages are missing or overwritten")
             self.record_file = RecordFile(environment)
@@ -216,9 +212,10 @@ class BerkeleyDBBackend:
             with self.environment_mutex:
                 transaction.commit(db.DB_TXN_NOSYNC)
             self.environment.log_flush()
+            # New views see the batch only from here on, when it is durable.
             with self.environment_mutex:
                 self._undo_logs.append(UndoLog(self.path, ends))
-            self.environment.txn_checkpoint(TRANSACTION_LOG_FILE_BYTES >> 10)
+            self.environment.txn_checkpoint(TRANSACTION_LOG_FILE_BYTES // 1024)  # if so many KiB were logged
             self.record_file.update_file_sizes()
         except (db.DBError, OSError) as error:
             raise BackendError(f"cannot write to {self.path}: {_db_error_message(error)}") from error
@@ -235,16 +232,16 @@ class BerkeleyDBBackend:
         if end is None:
             end = prefix + b"\0"
             with self.environment_mutex:
-                file.put(transaction, prefix, b"")
+                file.put(transaction, prefix, b"")  # records that the bucket exists, even without keys
         for name in sorted(values):
             key, value = prefix + name, values[name]
             with self.environment_mutex:
-                if key < end:
+                if key < end:  # A key beyond the bound cannot exist, so an append needs no lookup.
                     old = file.get(key)
                     for undo in self._undo_logs:
                         undo.save(bucket, key, old)
                     if old is not None:
-                        file.delete(transaction, key, old)
+                        file.delete(transaction, key, old)  # A new value may have fewer fragments.
                 else:
                     end = key + b"\0"
                 if value is not None:
@@ -289,9 +286,11 @@ def bucket_key_prefix(bucket: bytes) -> bytes:
 def _find_bucket_key_bounds(file: RecordFile) -> dict[bytes, bytes]:
     """Return a map from each bucket name to an exclusive upper bound on the bucket's stored keys."""
     ends = {}
+    # Walk backwards, from the last key of each bucket to the last key of the one before it.
     last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))
     while last is not None:
-        bucket = last[1 : 256 - last[0]]
+        name_bytes = 255 - last[0]  # see `bucket_key_prefix`
+        bucket = last[1 : 1 + name_bytes]
         ends[bucket] = last + b"\0"
         last = file.key_before(bucket_key_prefix(bucket))
     return ends
@@ -316,6 +315,19 @@ def _prepare_environment_directory(home: str) -> None:
                 os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
             os.close(descriptor)
+
+
+def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
+    """Open an environment without page locks, and replay its transaction log."""
+    gigabytes, remaining_bytes = divmod(cache_bytes, 1 << 30)
+    environment.set_cachesize(gigabytes, remaining_bytes)
+    environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
+    environment.log_set_config(db.DB_LOG_AUTO_REMOVE, 1)
+    subsystems = db.DB_INIT_TXN | db.DB_INIT_LOG | db.DB_INIT_MPOOL
+    environment.open(
+        home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
+    )
+    environment.memp_sync()  # The file must hold what recovery has redone, before it is checked for damage.
 
 
 def _db_error_message(error: Exception) -> str:

@@ -26,6 +26,10 @@ _LAST_PAGE_NUMBER = struct.Struct("=32xI")
 _ZERO_HEADER = bytes(PAGE_HEADER_BYTES)
 _PAGE_TYPE_OFFSET = 25
 _META_FLAGS_OFFSET = 26  # The lowest bit says that pages have checksums.
+_CHECKSUM = struct.Struct("=I")
+_CHECKSUM_OFFSET = 28
+_META_CHECKSUM_OFFSET = 492
+_META_BYTES = 512  # The checksum of a meta page covers only so much of it.
 _SCAN_BYTES = 256 * PAGE_BYTES
 _LOW_DISK_BYTES = 32 << 20  # two transaction log files
 _SYSTEM_ERRORS = (
@@ -37,17 +41,16 @@ _LOG_MISMATCH_MESSAGE_IDS = ("BDB2506", "BDB2509")  # The file refers to records
 
 def has_lost_pages(path: str) -> bool:
     """Return whether a recovered file needs a page that is zeroed or cut off.  Reads the whole file."""
+    # A gap alone proves nothing, because that page may be unused.  The slow verification decides.
     return _has_gaps(path) and _fails_verification(path)
 
 
 def is_caused_by_damage(error: Exception, path: str) -> bool:
     """Return whether the files explain an error from an environment that has not been written to yet."""
     text = str(error)
-    if (
-        not isinstance(error, db.DBError)
-        or "version" in text.replace(path, "").lower()
-        or any(os.strerror(number) in text for number in _SYSTEM_ERRORS)
-    ):
+    # A panic hides the number of a system error, so its text is searched.
+    is_system_error = any(os.strerror(number) in text for number in _SYSTEM_ERRORS)
+    if not isinstance(error, db.DBError) or _is_about_version(error, path) or is_system_error:
         return False
     if any(message_id in text for message_id in _LOG_MISMATCH_MESSAGE_IDS):
         return True
@@ -60,7 +63,13 @@ def is_caused_by_damage(error: Exception, path: str) -> bool:
         return False  # An unreadable file proves nothing; the caller reports the first error.
 
 
+def _is_about_version(error: Exception, path: str) -> bool:
+    """Return whether an error says that the files are of another version, which is no damage."""
+    return "version" in str(error).replace(path, "").lower()  # The path may contain that word too.
+
+
 def _has_gaps(path: str) -> bool:
+    """Return whether a page is zeroed, or the file is shorter than its header says."""
     has_zeroed_page = False
     with open(path, "rb") as file:
         [last_page] = _LAST_PAGE_NUMBER.unpack_from(file.read(PAGE_BYTES).ljust(PAGE_BYTES, b"\0"))
@@ -77,15 +86,18 @@ def _has_wrong_checksum(path: str) -> bool:
     weights = [pow(33, exponent, 1 << 32) for exponent in range(PAGE_BYTES)]
     with open(path, "rb") as file:
         header = file.read(PAGE_BYTES)
-        if len(header) < PAGE_BYTES or not header[_META_FLAGS_OFFSET] & 1:
+        has_checksums = len(header) == PAGE_BYTES and header[_META_FLAGS_OFFSET] & 1
+        if not has_checksums:
             return False
         file.seek(0)
         for page in iter(partial(file.read, PAGE_BYTES), b""):
             if len(page) < PAGE_BYTES:
                 return True
-            size, at = (512, 492) if page[_PAGE_TYPE_OFFSET] == PageType.META else (PAGE_BYTES, 28)
-            covered = page[:at] + bytes(4) + page[at + 4 : size]
-            if sum(map(mul, reversed(covered), weights)) % (1 << 32) != struct.unpack_from("=I", page, at)[0]:
+            is_meta = page[_PAGE_TYPE_OFFSET] == PageType.META
+            size, at = (_META_BYTES, _META_CHECKSUM_OFFSET) if is_meta else (PAGE_BYTES, _CHECKSUM_OFFSET)
+            [stored] = _CHECKSUM.unpack_from(page, at)
+            covered = page[:at] + bytes(_CHECKSUM.size) + page[at + _CHECKSUM.size : size]  # itself as zeros
+            if sum(map(mul, reversed(covered), weights)) % (1 << 32) != stored:
                 return True
     return False
 
@@ -96,5 +108,5 @@ def _fails_verification(path: str) -> bool:
     try:
         db.DB().verify(os.path.abspath(path))
     except db.DBError as error:
-        return error.args[0] not in _SYSTEM_ERRORS and "version" not in str(error).replace(path, "").lower()
+        return error.args[0] not in _SYSTEM_ERRORS and not _is_about_version(error, path)
     return False

@@ -96,8 +96,8 @@ class RecordFile:
     def _join_value_fragments(self, key: bytes, stored: bytes) -> bytes:
         if self._fragment_tree is None:
             return stored
-        value = stored[:-1]
-        for number in range(stored[-1]):
+        value, fragment_count = stored[:-1], stored[-1]
+        for number in range(fragment_count):
             fragment = self._fragment_tree.get(key + bytes((number,)))
             if fragment is None:
                 raise db.DBError(f"fragment {number} of record {key.hex()} is missing")
@@ -109,11 +109,14 @@ class RecordFile:
         if self._fragment_tree is None:
             yield self._record_tree, key, value
             return
-        pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
+        # The head is stored with one more byte, the number of fragments.
+        full_pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
         if rest > _FRAGMENTS_PER_VALUE_MAX * _VALUE_FRAGMENT_BYTES:
-            head = len(value)
+            head = len(value)  # Its last overflow page is full enough.
+        elif full_pages:
+            head = full_pages * _OVERFLOW_PAYLOAD_BYTES - 1
         else:
-            head = (pages * _OVERFLOW_PAYLOAD_BYTES or _VALUE_FRAGMENT_BYTES) - 1
+            head = _VALUE_FRAGMENT_BYTES - 1  # It stays in the leaf page.
         offsets = range(head, len(value), _VALUE_FRAGMENT_BYTES)
         yield self._record_tree, key, value[:head] + bytes((len(offsets),))
         for number, offset in enumerate(offsets):
@@ -123,7 +126,7 @@ class RecordFile:
         """Add a record whose key does not exist."""
         for tree, name, data in self._split_into_fragments(key, value):
             tree.put(name, data, transaction)
-            if self._free_page_bytes:
+            if self._free_page_bytes:  # Berkeley DB uses free pages before it extends the file.
                 reused = min(self._free_page_bytes, _estimate_stored_pair_bytes(name, data))
                 self._free_page_bytes -= reused
                 self._bytes_changed_since_recount += reused
@@ -145,10 +148,9 @@ class RecordFile:
         """
         size = self._btree_for_page_stats.stat(flags=db.DB_FAST_STAT)["pagecnt"] * PAGE_BYTES
         cost_bytes = size if self._fragment_tree is None else self._free_page_bytes
-        if (
-            self._bytes_changed_since_recount * FREE_PAGE_RECOUNT_RATIO > cost_bytes
-            or self._free_page_bytes >= size
-        ):
+        is_count_affordable = self._bytes_changed_since_recount * FREE_PAGE_RECOUNT_RATIO > cost_bytes
+        is_estimate_impossible = self._free_page_bytes >= size
+        if is_count_affordable or is_estimate_impossible:
             self._count_free_pages()
         self.size_bytes: int = size
         self.size_in_use_bytes: int = size - self._free_page_bytes
@@ -162,12 +164,13 @@ def _estimate_stored_pair_bytes(key: bytes, data: bytes) -> int:
     """Estimate the space that an item takes in the file."""
     if len(data) <= _OVERFLOW_PAYLOAD_BYTES // 4 - 10:  # Berkeley DB's threshold for overflow pages
         return len(key) + len(data)
-    return len(key) + -(-len(data) // _OVERFLOW_PAYLOAD_BYTES) * PAGE_BYTES
+    overflow_pages = (len(data) + _OVERFLOW_PAYLOAD_BYTES - 1) // _OVERFLOW_PAYLOAD_BYTES
+    return len(key) + overflow_pages * PAGE_BYTES
 
 
 def _open_btree(environment: Any, name: str | None) -> Any:
     tree = db.DB(environment)
-    tree.set_get_returns_none(2)
+    tree.set_get_returns_none(2)  # Both lookups and cursor moves return None if they find nothing.
     tree.set_pagesize(PAGE_BYTES)
     tree.set_flags(db.DB_CHKSUM)
     tree.open(DATABASE_FILE_NAME, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)

@@ -44,9 +44,11 @@ class RecordSalvager:
 
     def _all_records(self) -> Iterator[tuple[bytes, bytes]]:
         header = self._read_page(0, PageType.META)
-        if header is None or not _META.unpack_from(header)[0] & _HAS_NAMED_TREES:
-            yield from self._tree(0)
+        flags, _ = (0, 0) if header is None else _META.unpack_from(header)
+        if not flags & _HAS_NAMED_TREES:
+            yield from self._tree(0)  # the legacy layout
             return
+        # The first tree maps the name of each other tree to its meta page.
         metas = {name: int.from_bytes(page, "big") for name, page in self._tree(0)}
         if not {b"records", b"fragments"} <= metas.keys():
             return
@@ -55,8 +57,9 @@ class RecordSalvager:
             key: leaf for leaf in self._leaves(metas[b"fragments"]) for key, _ in self._pairs(leaf)
         }
         for key, stored in self._tree(metas[b"records"]):
-            names = [key + bytes((number,)) for number in range(stored[-1] if stored else 0)]
-            if all(name in fragment_leaves for name in names):
+            fragment_count = stored[-1] if stored else 0
+            names = [key + bytes((number,)) for number in range(fragment_count)]
+            if all(name in fragment_leaves for name in names):  # A part of a value is of no use.
                 parts = (dict(self._pairs(fragment_leaves[name]))[name] for name in names)
                 yield key, stored[:-1] + b"".join(parts)
 
@@ -65,36 +68,51 @@ class RecordSalvager:
             yield from self._pairs(leaf)
 
     def _leaves(self, meta: int) -> Iterator[int]:
-        header = self._read_page(meta, PageType.META)
-        stack, visited = [] if header is None else [_META.unpack_from(header)[1]], set()
+        """Yield the readable leaves of the tree that a meta page describes, in key order."""
+        if (header := self._read_page(meta, PageType.META)) is None:
+            return
+        _, root = _META.unpack_from(header)
+        stack, visited = [root], set()
         while stack:
             number = stack.pop()
-            page = None if number in visited else self._read_page(number, PageType.BRANCH, PageType.LEAF)
+            if number in visited:  # Damage can make a cycle.
+                continue
             visited.add(number)
-            if page is not None and _PAGE_HEADER.unpack_from(page)[4] == _LEAF_LEVEL:
+            if (page := self._read_page(number, PageType.BRANCH, PageType.LEAF)) is None:
+                continue
+            *_, level, _ = _PAGE_HEADER.unpack_from(page)
+            if level == _LEAF_LEVEL:
                 yield number
-            elif page is not None:
-                try:
-                    stack += [_BRANCH_ITEM.unpack_from(page, at)[0] for at in reversed(_item_offsets(page))]
-                except struct.error:
-                    self._skipped_pages.add(number)
+                continue
+            try:
+                stack += [_BRANCH_ITEM.unpack_from(page, at)[0] for at in reversed(_item_offsets(page))]
+            except struct.error:
+                self._skipped_pages.add(number)
 
     def _pairs(self, leaf: int) -> list[tuple[bytes, bytes]]:
+        """
+        Return the records of a leaf whose key and value are both readable.
+        """
         page = self._read_page(leaf, PageType.LEAF)
         try:
             items = [] if page is None else [self._item(page, at) for at in _item_offsets(page)]
         except struct.error:
             self._skipped_pages.add(leaf)
             return []
+        # Keys and values alternate.
         pairs = zip(items[::2], items[1::2], strict=False)
         return [(key, value) for key, value in pairs if key is not None and value is not None]
 
     def _item(self, page: bytes, offset: int) -> bytes | None:
+        """Return a key or a value, or ``None`` if it is deleted or incomplete."""
         size, kind = _LEAF_ITEM.unpack_from(page, offset)
+        if kind == _INLINE:
+            return page[offset + _LEAF_ITEM.size :][:size]
         if kind != _OVERFLOW:
-            return page[offset + _LEAF_ITEM.size :][:size] if kind == _INLINE else None
+            return None
         number, size = _OVERFLOW_ITEM.unpack_from(page, offset)
         parts: dict[int, bytes] = {}
+        # The chain of overflow pages ends with the number 0, or if it is damaged, at a cycle or a bad page.
         while number and number not in parts and (overflow := self._read_page(number, PageType.OVERFLOW)):
             _, next_number, _, part_bytes, _, _ = _PAGE_HEADER.unpack_from(overflow)
             parts[number] = overflow[PAGE_HEADER_BYTES:][:part_bytes]
@@ -103,6 +121,7 @@ class RecordSalvager:
         return value if len(value) == size else None
 
     def _read_page(self, number: int, *types: PageType) -> bytes | None:
+        """Return a page if it has its own number and one of the types.  Otherwise record it as skipped."""
         page = os.pread(self._descriptor, PAGE_BYTES, number * PAGE_BYTES)
         if len(page) == PAGE_BYTES:
             found_number, *_, found_type = _PAGE_HEADER.unpack_from(page)
@@ -113,4 +132,6 @@ class RecordSalvager:
 
 
 def _item_offsets(page: bytes) -> tuple[int, ...]:
-    return struct.unpack_from(f"={_PAGE_HEADER.unpack_from(page)[2]}H", page, PAGE_HEADER_BYTES)
+    """Return where each item of a page begins.  These offsets follow the header."""
+    _, _, item_count, *_ = _PAGE_HEADER.unpack_from(page)
+    return struct.unpack_from(f"={item_count}H", page, PAGE_HEADER_BYTES)

@@ -55,18 +55,20 @@ class ChecksummedBackend(ReplaceableBackend):
     def write(self, batch: Batch) -> None:
         meta = batch.get(META, {})
         if INSTALLING_SNAPSHOT_INDEX in meta:
+            # An installation replaces every record, so the checksum is computed again at its end.
             self._checksum = None
             if meta[INSTALLING_SNAPSHOT_INDEX] is None:  # the installation's last batch
                 self.verify()
         if self._checksum is None:
             super().write(batch)
             return
-        checksum = replace(self._checksum)
+        checksum = replace(self._checksum)  # a copy, so that a failed write leaves the original valid
         with closing(self.target.read()) as view:
             for bucket, values in batch.items():
                 if bucket != META:
                     _add_changes(checksum, view, bucket, values)
         position = {key: meta.get(key, value) for key, value in self._position.items()}
+        # The checksum goes into the same batch, so that no crash can separate it from the records.
         super().write({**batch, META: {**meta, RECORD_CHECKSUM: checksum.encode(position)}})
         self._checksum, self._position = checksum, position
 
@@ -75,14 +77,27 @@ def _add_changes(
     checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
 ) -> None:
     """Add the records that a batch writes to a bucket, and subtract those that it overwrites or deletes."""
+    # A batch can be large, so every pass over it uses `paced_parts`, which lets the reactor run.
     remaining = chain.from_iterable(paced_parts(values))
     while keys := list(islice(remaining, _RECORDS_PER_PREFETCH)):
         # Most batches only append revisions. Confirming that for many at once saves a lookup per record.
-        if bucket != KEY or next(view.range(KEY, min(keys), None), None) is not None:
-            for names in paced_parts(prefetching(view, bucket, keys)):
-                checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(names))), sign=-1)
+        if not (bucket == KEY and _follow_last_revision(view, keys)):
+            _subtract_stored_records(checksum, view, bucket, keys)
     for part in paced_parts(values.items()):
         checksum.add(bucket, cast("list[Pair]", [item for item in part if item[1] is not None]))
+
+
+def _follow_last_revision(view: IReadTransaction, keys: list[bytes]) -> bool:
+    """Return whether keys all sort after the last record of the bucket `KEY`, so that none exists yet."""
+    return next(view.range(KEY, min(keys), None), None) is None
+
+
+def _subtract_stored_records(
+    checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, keys: list[bytes]
+) -> None:
+    """Subtract the present records of those keys that exist."""
+    for names in paced_parts(prefetching(view, bucket, keys)):
+        checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(names))), sign=-1)
 
 
 def _read_existing(view: IReadTransaction, bucket: bytes, keys: Iterator[bytes]) -> Iterator[Iterable[Pair]]:

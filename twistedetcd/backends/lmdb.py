@@ -68,6 +68,7 @@ def has_lmdb_magic(path: str) -> bool:
     """Return whether a file begins like LMDB's in any format, including one that this LMDB cannot open."""
     with open(path, "rb") as file:
         header = file.read(_HEADER_BYTES_MAX)
+    # The file may come from a machine with the other byte order.
     return _LMDB_MAGIC in header or _LMDB_MAGIC[::-1] in header
 
 
@@ -124,7 +125,7 @@ class LMDBView:
             with self._read_transaction.cursor(database) as cursor:
                 if not (cursor.set_range(start) if start else cursor.first()):
                     return
-                walk, size = None, 0
+                walk, size = None, 0  # The size is what was read since the last prefetch.
                 for pair in cursor:
                     if end is not None and pair[0] >= end:
                         return
@@ -159,6 +160,7 @@ class LMDBView:
 
     def _walk_tree(self, bucket: bytes, wanted: KeyRange | KeyList) -> TreeWalk:
         try:
+            # A bucket's record in the main database describes its tree as this transaction sees it.
             return self._backend.prefetcher.walk(self._read_transaction.get(bucket), wanted)
         except lmdb.Error as error:
             raise self._backend.translate_read_error(error) from error
@@ -212,7 +214,7 @@ class LMDBBackend:
         self._format_options = select_lmdb_format(path)
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
-        with ExitStack() as locks:
+        with ExitStack() as locks:  # They are released only if a step fails.
             if not file_name and default == LMDB_FILE_NAME:  # the lock that earlier releases take
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
             descriptor = locked(path, path, shared=read_only)  # the lock that etcd takes
@@ -229,9 +231,27 @@ class LMDBBackend:
         self._open_environment(read_only)
 
     def _open_environment(self, read_only: bool = False, sync: bool = True) -> None:
-        path = self.path
+        """Open LMDB's environment and its buckets.  A failure releases the file locks too."""
         # Copy-on-write, because views read it concurrently.
         self._bucket_handles: dict[bytes, _BucketHandle] = {}
+        self._map_file(read_only, sync)
+        try:
+            self.prefetcher = Prefetcher(self._descriptor, self.environment.stat()["psize"])
+            self._pad_short_file(self.path, read_only)  # before anything reads through the map
+            if not read_only:
+                self.environment.sync(True)  # a killed process may have left its last commit un-synced
+            self._open_existing_buckets()
+            if not read_only:
+                self._force_durable_commit()
+                self._flush_drive_cache()
+            with self.environment.begin() as transaction:
+                self._bucket_page_count = self._count_bucket_pages(transaction)
+        except (lmdb.Error, OSError) as error:
+            with closing(self):  # only afterwards, because the search for damage reads the file
+                raise self._translate_error("open", error) from error
+
+    def _map_file(self, read_only: bool, sync: bool) -> None:
+        path = self.path
         open_with_map = partial(
             lmdb.open,
             path,
@@ -261,23 +281,13 @@ class LMDBBackend:
         except lmdb.Error as error:
             with self._file_locks:
                 raise self._translate_error("open", error) from error
-        try:
-            self.prefetcher = Prefetcher(self._descriptor, self.environment.stat()["psize"])
-            self._pad_short_file(path, read_only)
-            if not read_only:
-                self.environment.sync(True)  # a killed process may have left its last commit un-synced
-            with self.environment.begin() as transaction, transaction.cursor() as cursor:
-                names = [name for name, _ in cursor]
-            for name in names:
-                self._bucket_handles[name] = _BucketHandle(self.environment.open_db(name, create=False), -1)
-            if not read_only:
-                self._force_durable_commit()
-                self._flush_drive_cache()
-            with self.environment.begin() as transaction:
-                self._bucket_page_count = self._count_bucket_pages(transaction)
-        except (lmdb.Error, OSError) as error:
-            with closing(self):
-                raise self._translate_error("open", error) from error
+
+    def _open_existing_buckets(self) -> None:
+        with self.environment.begin() as transaction, transaction.cursor() as cursor:
+            names = [name for name, _ in cursor]
+        for name in names:
+            database = self.environment.open_db(name, create=False)
+            self._bucket_handles[name] = _BucketHandle(database, creation_transaction_id=-1)  # visible to all
 
     def _force_durable_commit(self) -> None:
         """
@@ -354,7 +364,7 @@ class LMDBBackend:
             for name, values in batch.items():
                 self._write_bucket(transaction, self._bucket_handles[name].database, values)
             bucket_pages = self._count_bucket_pages(transaction)
-        self._bucket_page_count = bucket_pages
+        self._bucket_page_count = bucket_pages  # only once the commit has succeeded
 
     @staticmethod
     def _write_bucket(
@@ -368,7 +378,8 @@ class LMDBBackend:
                     written.sort()
                     appending = not cursor.last() or bytes(cursor.key()) < written[0][0]
                     cursor.putmulti(written, append=appending)
-                if len(written) < len(chunk):
+                has_deletions = len(written) < len(chunk)
+                if has_deletions:
                     for key, value in chunk:
                         if value is None and cursor.set_key(key):
                             cursor.delete()
@@ -386,7 +397,7 @@ class LMDBBackend:
         except OSError as error:
             raise BackendError(f"cannot write to {self.path}: {error}") from error
         self.environment.close()
-        self._open_environment()
+        self._open_environment()  # From here on, each commit syncs again.
 
     def size_bytes(self) -> int:
         page: int = self.environment.stat()["psize"]
@@ -432,6 +443,7 @@ class LMDBBackend:
         """The damage that is found without LMDB, if any.  It is cached, as the search reads every tree."""
         with self._write_lock:
             if (reader := PageReader.open(self._descriptor)) is None:
+                # A file in another format of LMDB cannot be checked, but it is not known to be damaged.
                 return None if has_lmdb_magic(self.path) else _HEADER_DAMAGE
             if not reader.has_intact_header():
                 return _HEADER_DAMAGE

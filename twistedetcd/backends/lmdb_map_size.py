@@ -41,6 +41,7 @@ def open_with_default_map(
         with suppress(lmdb.Error):
             return open_with_map(map_size=size), size
     free_bytes = _free_address_space_bytes(open_with_map)
+    # If other stores have taken their share already, still leave a good part of what remains.
     size = _map_bytes_for(path, min(_address_space_bytes_per_map(free_bytes), free_bytes * 3 // 5))
     return open_with_map(map_size=size), size
 
@@ -61,7 +62,12 @@ def _file_bytes(path: str) -> int:
 def _map_bytes_for(path: str, wanted_bytes: int) -> int:
     """Return the wanted size of a map, or more if the existing store needs that to grow by a quarter."""
     existing = _file_bytes(path)
-    return max(wanted_bytes, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
+    return _round_down(max(wanted_bytes, existing + existing // 4 + MAP_BYTES_MIN))
+
+
+def _round_down(map_bytes: int) -> int:
+    """LMDB wants a multiple of the page size, which any multiple of `MAP_BYTES_MIN` is."""
+    return map_bytes // MAP_BYTES_MIN * MAP_BYTES_MIN
 
 
 _first_free_bytes: int | None = None
@@ -91,7 +97,7 @@ def _free_address_space_bytes(open_with_map: Callable[..., lmdb.Environment]) ->
     limit = min(3 * DEFAULT_MAP_BYTES, sys.maxsize)
     while True:
         try:
-            open_with_map(map_size=limit // MAP_BYTES_MIN * MAP_BYTES_MIN).close()
+            open_with_map(map_size=_round_down(limit)).close()
         except lmdb.Error:
             # The steps are coarse because a map that takes everything makes other threads' allocations fail.
             limit -= limit // 8

@@ -66,7 +66,7 @@ class PageReader:
     def __init__(self, descriptor: int, metas: list[_Meta]) -> None:
         self._descriptor = descriptor
         self._metas = metas
-        self._meta = max(metas)
+        self._meta = max(metas)  # the later transaction
         self._page_bytes = self._meta.page_bytes
         self._file_bytes = os.fstat(descriptor).st_size
         # LMDB never writes a page that one transaction allocates and frees, so a healthy file can lack its
@@ -76,6 +76,7 @@ class PageReader:
     @classmethod
     def open(cls, descriptor: int) -> PageReader | None:
         """Return a reader, or ``None`` if neither meta page is in the known format."""
+        # The second meta page begins at the page size, which is unknown if the first one is damaged.
         metas = [meta for offset in (0, *_PAGE_SIZES) if (meta := _read_meta(descriptor, offset))]
         return cls(descriptor, metas[:_META_PAGES]) if metas and _HAS_KNOWN_LAYOUT else None
 
@@ -90,7 +91,8 @@ class PageReader:
         Args:
             every_record: Also check where each key and value lies, which is much slower.
         """
-        meta, meta_page = self._meta, self._meta.transaction_id % _META_PAGES
+        meta = self._meta
+        meta_page = meta.transaction_id % _META_PAGES  # Commits write the two in turn.
         if meta.last_page * self._page_bytes >= meta.map_bytes:
             raise DamagedPageError(meta_page)
         for leaf in self._check_tree(meta_page, meta.free_list, every_record, _INTEGER_KEYS):
@@ -101,12 +103,16 @@ class PageReader:
                     self._check_tree(leaf, tree, every_record)
 
     def _check_free_pages(self, leaf: int) -> None:
+        """Check that each record in a leaf of the free list is complete, and names only data pages."""
         for _, value in self._records(leaf):
             numbers = array("Q", value[: len(value) // 8 * 8])  # a count, then as many pages
-            # A zero would make the next write overwrite a meta page.
-            if not numbers or min(pages := numbers[1 : numbers[0] + 1], default=_META_PAGES) < _META_PAGES:
+            if not numbers:
                 raise DamagedPageError(leaf)
-            if len(pages) < numbers[0] or max(pages, default=0) > self._meta.last_page:
+            count = numbers[0]
+            pages = numbers[1 : count + 1]
+            # A zero would make the next write overwrite a meta page.
+            has_meta_page = min(pages, default=_META_PAGES) < _META_PAGES
+            if has_meta_page or len(pages) < count or max(pages, default=0) > self._meta.last_page:
                 raise DamagedPageError(leaf)
 
     def _check_tree(self, parent: int, tree: bytes, every_record: bool, flags: int = 0) -> list[int]:
@@ -119,22 +125,28 @@ class PageReader:
         prefetcher, level = Prefetcher(self._descriptor, self._page_bytes), [root]
         for _ in range(min(depth, DEPTH_MAX) - 1):
             self._check_usable(level)
-            for branch in level if every_record else ():
-                self._check_nodes(branch, BRANCH_PAGE)
+            if every_record:
+                for branch in level:
+                    self._check_nodes(branch, BRANCH_PAGE)
             level = sorted({child for page in prefetcher.ahead_of(level) for child in self._children(page)})
         self._check_usable(level)
         for leaf in prefetcher.ahead_of(level):
-            if every_record:
-                self._check_nodes(leaf, LEAF_PAGE)
-            elif overflow_pages:
-                self._check_value_ends(leaf)
-            else:
-                self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)
+            self._check_leaf(leaf, every_record, may_overflow=overflow_pages > 0)
         # Zeros inside a leaf leave empty keys. The record checksum finds those, unless it was on that leaf.
         for leaf in level[:_PARSED_LEAVES_MAX]:
-            if not all(key_bytes for *_, key_bytes in self._nodes(leaf, LEAF_PAGE)[1]):
+            _, nodes = self._nodes(leaf, LEAF_PAGE)
+            if not all(key_bytes for *_, key_bytes in nodes):
                 raise DamagedPageError(leaf)
         return level
+
+    def _check_leaf(self, leaf: int, every_record: bool, may_overflow: bool) -> None:
+        """Read no more of a leaf than is needed, because every start checks all of them."""
+        if every_record:
+            self._check_nodes(leaf, LEAF_PAGE)
+        elif may_overflow:
+            self._check_value_ends(leaf)
+        else:
+            self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)  # checks its number and its flags
 
     def _check_usable(self, ascending_pages: list[int]) -> None:
         if ascending_pages and ascending_pages[-1] >= self._usable_page_count:
@@ -158,7 +170,9 @@ class PageReader:
         """Check that a page's nodes lie inside it, and that their overflow pages are in the file."""
         data, nodes = self._nodes(number, page_flags)
         [nodes_start] = _NODES_START.unpack_from(data)
-        if not nodes or not PAGE_HEADER.unpack_from(data)[2] <= nodes_start <= min(nodes)[0]:
+        _, _, offsets_end = PAGE_HEADER.unpack_from(data)
+        # A page has the offsets of its nodes, then free space, and then the nodes.
+        if not nodes or not offsets_end <= nodes_start <= min(offset for offset, *_ in nodes):
             raise DamagedPageError(number)
         for offset, value_bytes, flags, key_bytes in nodes:
             key_end = end = offset + NODE_HEADER.size + key_bytes
@@ -172,9 +186,10 @@ class PageReader:
                 self._check_overflow_pages(PAGE_NUMBER.unpack_from(data, key_end)[0], value_bytes)
 
     def _check_overflow_pages(self, first: int, value_bytes: int) -> None:
+        """Check that the pages from ``first`` on are large enough for a value, and end inside the file."""
         [count] = _OVERFLOW_HEADER.unpack(self._read_page(first, _OVERFLOW_PAGE, _OVERFLOW_HEADER.size))
-        size = count * self._page_bytes
-        if not PAGE_HEADER.size + value_bytes <= size or first + count > self._usable_page_count:
+        is_too_short = count * self._page_bytes < PAGE_HEADER.size + value_bytes
+        if is_too_short or first + count > self._usable_page_count:
             raise DamagedPageError(first)
 
     def salvage(self, bucket: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
@@ -184,6 +199,7 @@ class PageReader:
                 yield from self._salvage_tree(tree, skipped_pages)
 
     def _salvage_tree(self, tree: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield a tree's records in key order, skipping each damaged page with everything below it."""
         depth, _, _, root = TREE.unpack(tree)
         stack = [(root, min(depth, DEPTH_MAX))] if depth else []
         while stack:
@@ -197,6 +213,9 @@ class PageReader:
                 skipped_pages.add(page)
 
     def _read_page(self, number: int, flags: int, size: int) -> bytes:
+        """
+        Return the start of a page, or raise `DamagedPageError` unless it has its number and these flags.
+        """
         if (number + 1) * self._page_bytes <= self._file_bytes:
             data = os.pread(self._descriptor, size, number * self._page_bytes)
             if PAGE_HEADER.unpack_from(data)[:2] == (number, flags):
@@ -211,7 +230,9 @@ class PageReader:
         raise DamagedPageError(number)
 
     def _children(self, branch: int) -> list[int]:
-        return [high << 32 | low for _, low, high, _ in self._nodes(branch, BRANCH_PAGE)[1]]
+        """Return a branch's page numbers, which take the place of a leaf node's value size and flags."""
+        _, nodes = self._nodes(branch, BRANCH_PAGE)
+        return [high << 32 | low for _, low, high, _ in nodes]
 
     def _records(self, leaf: int) -> Iterator[tuple[bytes, bytes]]:
         data, nodes = self._nodes(leaf, LEAF_PAGE)
@@ -221,6 +242,7 @@ class PageReader:
             if not flags & OVERFLOW_NODE:
                 yield key, data[end : end + value_bytes]
                 continue
+            # In place of a large value, the node has the number of its first overflow page.
             page = int.from_bytes(data[end : end + PAGE_NUMBER.size], "little")
             start = page * self._page_bytes + PAGE_HEADER.size
             if start + value_bytes > self._file_bytes:
@@ -229,14 +251,18 @@ class PageReader:
 
 
 def _node_offsets(page: bytes) -> tuple[int, ...]:
-    count = (PAGE_HEADER.unpack_from(page)[2] - PAGE_HEADER.size) // 2
+    """Return where each node of a page begins.  These offsets follow the header, and have two bytes each."""
+    _, _, offsets_end = PAGE_HEADER.unpack_from(page)
+    count = (offsets_end - PAGE_HEADER.size) // 2
     return struct.unpack_from(f"<{count}H", page, PAGE_HEADER.size)
 
 
 def _read_meta(descriptor: int, offset: int) -> _Meta | None:
+    """Return the meta page at an offset, or ``None`` if there is none in the known format."""
     data = os.pread(descriptor, _META.size, offset).ljust(_META.size, b"\0")
     flags, magic, version, map_bytes, free_list, main_database, last_page, transaction_id = _META.unpack(data)
-    page_bytes = int.from_bytes(free_list[:4], "little")
-    if (flags, magic, version) != _META_SIGNATURE or page_bytes < _META.size or offset not in (0, page_bytes):
+    page_bytes = int.from_bytes(free_list[:4], "little")  # LMDB keeps it in a spare field of that tree.
+    is_page_0_or_1 = page_bytes >= _META.size and offset in (0, page_bytes)
+    if (flags, magic, version) != _META_SIGNATURE or not is_page_0_or_1:
         return None
     return _Meta(transaction_id, page_bytes, free_list, main_database, last_page, map_bytes)

@@ -83,6 +83,7 @@ class Prefetcher:
         depth, leaf_pages, overflow_pages, root = TREE.unpack(tree)
         levels = [BRANCH_PAGE] * (min(depth, DEPTH_MAX) - 1)
         if overflow_pages * _LEAVES_PER_OVERFLOW_PAGE_MAX > leaf_pages:
+            # Only the leaves say where large values are.
             levels.append(LEAF_PAGE)
         # Each level is a lazy stream, which parses only pages that the level above has requested earlier.
         batches: Iterator[list[_Extent]] = iter([[(b"", END_OF_KEYS, root, 1)]])
@@ -102,11 +103,13 @@ class Prefetcher:
         pages, pages_max = 0, 1
         for extent in extents:
             batch.append(extent)
-            pages += extent[3]
+            _, _, _, page_count = extent
+            pages += page_count
             if pages >= pages_max:
                 self._request(batch)
                 requested.append(batch)
-                batch, pages, pages_max = [], 0, min(2 * pages_max, BATCH_BYTES_MAX // self._page_bytes)
+                batch, pages = [], 0
+                pages_max = min(2 * pages_max, BATCH_BYTES_MAX // self._page_bytes)
                 if len(requested) > BATCHES_AHEAD:
                     yield requested.popleft()
         if batch:
@@ -118,7 +121,7 @@ class Prefetcher:
         """Start reading a batch in file order, merging neighbors, without waiting for the disk."""
         if not hasattr(os, "posix_fadvise"):
             return
-        runs: list[list[int]] = []
+        runs: list[list[int]] = []  # each with its first page, and the page after its last
         for first, count in sorted(map(_pages_of, batch)):
             if runs and first <= runs[-1][1] + _GAP_PAGES_MAX:
                 runs[-1][1] = first + count
@@ -140,10 +143,11 @@ class Prefetcher:
             useless_pages += 1
             if useless_pages > _USELESS_PAGES_MAX:
                 return
+            _, _, number, _ = parent
             try:
-                data = os.pread(self._descriptor, self._page_bytes, parent[2] * self._page_bytes)
-                if PAGE_HEADER.unpack_from(data)[:2] != (parent[2], flags):
-                    continue
+                data = os.pread(self._descriptor, self._page_bytes, number * self._page_bytes)
+                if PAGE_HEADER.unpack_from(data)[:2] != (number, flags):
+                    continue  # It is damaged, or an unexpected kind of page.
                 page = _Page(parent, data)
                 nodes = wanted.select_nodes(page)
                 children = page.children(nodes) if flags == BRANCH_PAGE else page.values(nodes)
@@ -161,7 +165,8 @@ class _Page:
         self._extent = extent
         self._data = data
         self.start, self.end = extent[:2]
-        self.node_count = (PAGE_HEADER.unpack_from(data)[2] - PAGE_HEADER.size) // 2
+        _, _, offsets_end = PAGE_HEADER.unpack_from(data)
+        self.node_count = (offsets_end - PAGE_HEADER.size) // 2  # An offset has two bytes.
         self._offsets = struct.unpack_from(f"<{self.node_count}H", data, PAGE_HEADER.size)
 
     def find_node(self, key: bytes) -> int:
@@ -170,7 +175,8 @@ class _Page:
 
     def find_nodes(self, keys: list[bytes]) -> list[int]:
         """Return the distinct results of `find_node` for sorted keys."""
-        if len(keys) * self.node_count.bit_length() <= self.node_count:
+        search_steps = len(keys) * self.node_count.bit_length()  # one binary search for each key
+        if search_steps <= self.node_count:
             return sorted(set(map(self.find_node, keys)))
         # A compaction deletes most keys of a range.  Parsing each node once is then cheaper than searching.
         bounds = [
@@ -178,17 +184,21 @@ class _Page:
             *[bisect_left(keys, key) for key in map(self._key_at_offset, self._offsets[1:])],
             len(keys),
         ]
+        # The keys of a node are ``keys[bounds[node] : bounds[node + 1]]``.
         return [node for node in range(self.node_count) if bounds[node] < bounds[node + 1]]
 
     def _key_at_offset(self, offset: int) -> bytes:
         start = offset + NODE_HEADER.size
-        return self._data[start : start + NODE_HEADER.unpack_from(self._data, offset)[2]]
+        _, _, key_bytes = NODE_HEADER.unpack_from(self._data, offset)
+        return self._data[start : start + key_bytes]
 
     def children(self, nodes: Iterable[int]) -> list[_Extent]:
         """Return the pages that nodes of a branch point to."""
         extents = []
         for node in nodes:
             low, high, _ = NODE_HEADER.unpack_from(self._data, self._offsets[node])
+            # The first node of a branch has no key, and the last has no successor, so the page's bounds
+            # apply.
             start = self._key_at_offset(self._offsets[node]) if node else self.start
             end = self._key_at_offset(self._offsets[node + 1]) if node + 1 < self.node_count else self.end
             extents.append((start, end, high << 32 | low, 1))
@@ -202,8 +212,9 @@ class _Page:
             if flags & OVERFLOW_NODE:
                 key_end = self._offsets[node] + NODE_HEADER.size + key_bytes
                 key = data[key_end - key_bytes : key_end]
-                count = -(-(PAGE_HEADER.size + min(value_bytes, _VALUE_BYTES_MAX)) // len(data))
-                extents.append((key, key, PAGE_NUMBER.unpack_from(data, key_end)[0], count))
+                [first_page] = PAGE_NUMBER.unpack_from(data, key_end)
+                stored_bytes, page_bytes = PAGE_HEADER.size + min(value_bytes, _VALUE_BYTES_MAX), len(data)
+                extents.append((key, key, first_page, (stored_bytes + page_bytes - 1) // page_bytes))
         return extents
 
 
@@ -216,7 +227,8 @@ class KeyRange(NamedTuple):
     def select_nodes(self, page: _Page) -> Iterable[int]:
         """Return the indexes of a page's nodes that may hold these keys, in ascending order."""
         first = page.find_node(self.start) if self.start > page.start else 0
-        return range(first, page.find_node(self.end) + 1 if self.end < page.end else page.node_count)
+        end = page.find_node(self.end) + 1 if self.end < page.end else page.node_count
+        return range(first, end)
 
 
 class KeyList(NamedTuple):
@@ -240,8 +252,9 @@ class TreeWalk:
     def advance(self, key: bytes) -> None:
         """Report that the reader has reached ``key``."""
         if key >= self._last_key_of_batch:
+            # Taking a batch requests another one further ahead; see `Prefetcher._request_ahead`.
             for batch in islice(self._batches, _BATCHES_PER_STEP_MAX):
-                self._last_key_of_batch = batch[-1][0]
+                self._last_key_of_batch, _, _, _ = batch[-1]
                 if key < self._last_key_of_batch:
                     return
 

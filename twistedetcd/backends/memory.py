@@ -70,11 +70,11 @@ class MemoryView:
             found: dict[bytes, bytes | None] = dict(
                 islice(tree.items(start, end, exclude_start, end is not None), _PAIRS_PER_CHUNK)
             )
-            full = len(found) == _PAIRS_PER_CHUNK
-            last = max(found) if full else end
+            # A full chunk covers the keys up to its last one, and any other the whole rest of the range.
+            chunk_end = max(found) + b"\0" if len(found) == _PAIRS_PER_CHUNK else end
             for key, value in self._overwritten_values.get(bucket, {}).items():
-                inside = key > start if exclude_start else key >= start
-                if inside and (last is None or key < last or (full and key == last)):
+                is_past_start = key > start if exclude_start else key >= start
+                if is_past_start and (chunk_end is None or key < chunk_end):
                     found[key] = value
             return sorted(found.items())
 

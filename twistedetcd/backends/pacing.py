@@ -33,7 +33,8 @@ def paced_parts(items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
     while part:
         yield part
         part = list(islice(remaining, ITEMS_PER_PART))
-        if part and (paused := perf_counter()) >= pause_at and active_count() > 1:
+        # No pause follows the last part, so a small batch is never delayed.
+        if part and (paused_at := perf_counter()) >= pause_at and active_count() > 1:
             sleep(_PAUSE_SECONDS)
-            resumed = perf_counter()
-            pause_at = resumed + max(WORK_SECONDS_MIN, resumed - paused)
+            resumed_at = perf_counter()
+            pause_at = resumed_at + max(WORK_SECONDS_MIN, resumed_at - paused_at)

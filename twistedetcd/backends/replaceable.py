@@ -38,7 +38,7 @@ class ReplaceableView:
         self.on_ended: list[Callable[[EtcdError], None]] = []
         self._initial_size_bytes = backend.size_bytes()
         self._open_target_view()
-        self.range = self._scan_until_ended
+        self.range = self._scan_until_ended  # until `renew` shows that this is no long read
         backend.long_reads[self] = None
 
     def _open_target_view(self) -> None:
@@ -79,7 +79,7 @@ class ReplaceableView:
     def end(self, reason: str) -> None:
         """Close the transaction, so that its reads and iterators raise `LongReadEndedError`."""
         self._end_message = f"twistedetcd: the read was ended because {reason}"
-        listeners = self.on_ended
+        listeners = self.on_ended  # `close` drops them.
         self.close()
         self.get = self.get_many = self.range = self.buckets = self._raise_ended
         for listener in listeners:

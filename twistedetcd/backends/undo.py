@@ -57,19 +57,23 @@ class UndoLog:
 
     def save(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
         """Record the value of a key that is about to change; ``None`` if the key does not exist."""
-        if key >= self.bucket_key_bounds.get(bucket, b"") or key in self._file_extents_by_key:
-            return
+        if key >= self.bucket_key_bounds.get(bucket, b""):
+            return  # It did not exist at this log's commit, and readers never look beyond the bound.
+        if key in self._file_extents_by_key:
+            return  # Readers need the value from before its first change.
         if value is None:
             self._file_extents_by_key[key] = None
         else:
             offset = self._old_values_file.seek(0, os.SEEK_END)
             self._file_extents_by_key[key] = offset, self._old_values_file.write(value)
-            if offset + len(value) > SPILL_TO_FILE_BYTES:
+            if offset + len(value) > SPILL_TO_FILE_BYTES:  # Until then, the values are in memory.
                 self.file_bytes = offset + len(value)
 
     def next_changed_key(self, start: bytes, end: bytes) -> bytes:
         """Return the first changed key in [``start``, ``end``), or ``end`` if there is none."""
-        return next((key for key, _ in self._file_extents_by_key.items(start, end, False, True)), end)
+        exclude_start, exclude_end = False, True
+        changes = self._file_extents_by_key.items(start, end, exclude_start, exclude_end)
+        return next((key for key, _ in changes), end)
 
     def close(self) -> None:
         """Discard the previous values saved in this undo log."""
