@@ -247,7 +247,8 @@ class LMDBBackend:
             with self.environment.begin() as transaction:
                 self._bucket_page_count = self._count_bucket_pages(transaction)
         except (lmdb.Error, OSError) as error:
-            with closing(self):  # only afterwards, because the search for damage reads the file
+            # Translating the error may search the file for damage, so the file is closed after that.
+            with closing(self):
                 raise self._translate_error("open", error) from error
 
     def _map_file(self, read_only: bool, sync: bool) -> None:

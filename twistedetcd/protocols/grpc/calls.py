@@ -32,6 +32,8 @@ __all__ = [
     "message_prefix",
 ]
 
+MESSAGE_PREFIX_BYTES = 5
+"""Each message follows one byte that is 1 if it is compressed, and four bytes with its length."""
 SENT_MESSAGE_BYTES_MAX = 2**31 - 1  # grpc-go's and etcd's limit for responses
 SMALL_MESSAGE_BYTES_MAX = 2048  # smaller responses bypass backpressure
 UNREAD_LIMIT_ERROR_MESSAGE = "grpc: too many bytes of responses unread on this connection"
@@ -233,13 +235,13 @@ class Call(Stream):
             return
         else:
             prefix = message_prefix(length)
-        if not self.plain:
+        if not self.plain:  # The template has neither metadata nor an encoding.
             self.send(message)
             self.finish()
             return
         self.done = True
         connection.pending_unary_call_count -= 1
-        if not connection.has_output:
+        if not connection.has_output:  # `mark_output_pending`, without the cost of a call
             connection.has_output = True
             connection.wake()
         connection.http2.respond(self, _OK_RESPONSE_TEMPLATE, prefix, message)
@@ -261,7 +263,8 @@ class Call(Stream):
     def _fail_or_postpone_response(self, length: int) -> bool:
         """Fail or postpone the call if a large response cannot be sent now; return true if so."""
         problem = None
-        if self.again is None or length > SENT_MESSAGE_BYTES_MAX:
+        can_wait = self.again is not None and length <= SENT_MESSAGE_BYTES_MAX
+        if not can_wait:
             problem = self._find_response_size_error(length)
         elif self.connection.response_buffers.admit_read(self, length):
             self.uses_backpressure = True
@@ -317,10 +320,10 @@ class Call(Stream):
         if length > SENT_MESSAGE_BYTES_MAX and (problem := self._find_response_size_error(length)):
             self.break_off(Code.RESOURCE_EXHAUSTED, problem)
             return 0
-        flag = b"\0"
+        compressed_flag = b"\0"
         if self._is_response_compressed and (smaller := gzip_if_smaller(message)) is not None:
-            flag, message = b"\1", smaller
-        return self.send_prefixed(flag + len(message).to_bytes(4, "big") + message)
+            compressed_flag, message = b"\1", smaller
+        return self.send_prefixed(compressed_flag + len(message).to_bytes(4, "big") + message)
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
         """Send ``count`` stream messages that already have their `message_prefix`."""
@@ -368,6 +371,7 @@ class Call(Stream):
     def refuse(self, refusal: Refusal) -> None:
         """Fail the call because of its request headers."""
         if refusal.code is Code.UNIMPLEMENTED and self.request.encoding not in (b"identity", GZIP_ENCODING):
+            # gRPC requires the refusal of an encoding to name those that are supported.
             self._response_metadata = (ACCEPT_ENCODING_HEADER,)
         self.fail(*refusal)
 
@@ -378,6 +382,7 @@ class Call(Stream):
         if self.started:
             http2.send_trailers(self, trailers)
         else:
+            # A response without messages has its headers and trailers in one block: gRPC's Trailers-Only.
             head = [(b":status", http_status), (b"content-type", b"application/grpc")]
             http2.send_headers(self, encode([*head, *self._response_metadata]) + trailers, end=True)
         self.connection.remove_call(self)
@@ -386,7 +391,7 @@ class Call(Stream):
         """Drop what the client has not read, even within a message, and end the call with an error."""
         http2 = self.connection.http2
         http2.discard_queue(self)
-        if self.done:
+        if self.done:  # The handler has finished, and its trailers were dropped with the queue.
             self.connection.mark_output_pending()
             http2.send_trailers(self, encode(_status_headers(code, message)))
         else:
@@ -408,7 +413,7 @@ class Call(Stream):
         if length and not self.done:
             self.connection.http2.acknowledge_data(self, length)
             self.connection.mark_output_pending()
-        if length is not None:
+        if length is not None:  # It was paused, so its unfinished message could get no grant.
             self.connection.request_buffers.request_grant(self)
 
     def taken(self, length: int) -> None:
@@ -423,7 +428,7 @@ class Call(Stream):
         if not self.done:
             self.done = True
             self.request.calls.refused[Code.CANCELLED] += 1
-            notify = self._get_cancellation_callback()
+            notify = self._get_cancellation_callback()  # first, because `remove_call` drops it
             if self.connection is not None:
                 self.connection.remove_call(self)
             if notify is not None:
@@ -432,7 +437,7 @@ class Call(Stream):
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler of the cancellation."""
         if not self.done:
-            notify = self._get_cancellation_callback()
+            notify = self._get_cancellation_callback()  # first, because ending the call drops it
             self.fail(code, message)
             if notify is not None:
                 notify()

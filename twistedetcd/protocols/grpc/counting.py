@@ -111,14 +111,14 @@ class CallCounters:
     def counts_for_request(self, request: Request) -> CallCountsForLabel:
         """Return the call counters for a request's metric label, creating them on first use."""
         label = self._label_for_request(request)
-        if label is None or (
-            label not in self._call_counts_by_label and len(self._call_counts_by_label) >= METRIC_LABELS_MAX
-        ):
+        is_full = len(self._call_counts_by_label) >= METRIC_LABELS_MAX
+        if label is None or (is_full and label not in self._call_counts_by_label):
             return UNREPORTED_CALL_COUNTS
         return self._call_counts_by_label.setdefault(label, CallCountsForLabel())
 
     def totals(self) -> dict[Hashable, CallTotals]:
         """Return the current totals by label."""
+        # The calls in flight are counted only here, so that no call pays for a gauge.
         running = Counter(
             id(call.request.calls) for port in self.active_call_getters for call in port() if not call.done
         )
@@ -129,6 +129,9 @@ class CallCounters:
 
 
 def _compute_call_totals(calls: CallCountsForLabel, running: int) -> CallTotals:
+    """
+    Derive the number of OK calls.  ``running`` counts those calls in flight that the ports list.
+    """
     served = calls.started - running - calls.running - calls.refused.total()
     handled = {Code.OK: served, **calls.refused}
     return CallTotals(calls.started, calls.received, calls.sent, handled)

@@ -130,6 +130,7 @@ class _AsyncGeneratorReceiver:
             waiter.callback(None)
 
     async def _iter_requests(self) -> AsyncIterator[Any]:
+        """Yield the requests until the client ends them.  A paused client resumes once the queue is empty."""
         while self._queued_requests or not self._is_half_closed:
             if not self._queued_requests:
                 self._grpc_call.resume()

@@ -11,6 +11,7 @@ from twistedetcd.protocols.http2.hpack import Header
 
 METADATA_BYTES_MAX = 8192  # of one header block, which must fit one frame
 STATUS_TEXT_BYTES_MAX = 4096  # must fit one frame when encoded, even if it quotes client input
+_UNESCAPED_OCTETS = frozenset(range(ord(" "), ord("~") + 1)) - {ord("%")}
 _BINARY_HEADER_SUFFIX = b"-bin"
 _METADATA_NAME_PATTERN = re.compile(rb"[0-9a-z_.-]+")
 _METADATA_VALUE_PATTERN = re.compile(rb"[ -~]*")
@@ -26,12 +27,10 @@ def percent_encode(message: str) -> bytes:
     except UnicodeEncodeError:  # an unpaired surrogate
         raw = message.encode("utf-8", "replace")
     if len(raw) > STATUS_TEXT_BYTES_MAX:
-        raw = raw[:STATUS_TEXT_BYTES_MAX].decode("utf-8", "ignore").encode()
-    if all(0x20 <= octet <= 0x7E and octet != 0x25 for octet in raw):
+        raw = raw[:STATUS_TEXT_BYTES_MAX].decode("utf-8", "ignore").encode()  # drops a split character
+    if all(octet in _UNESCAPED_OCTETS for octet in raw):
         return raw
-    return b"".join(
-        bytes((octet,)) if 0x20 <= octet <= 0x7E and octet != 0x25 else b"%%%02X" % octet for octet in raw
-    )
+    return b"".join(bytes((octet,)) if octet in _UNESCAPED_OCTETS else b"%%%02X" % octet for octet in raw)
 
 
 def header_text(value: bytes) -> str:
@@ -42,7 +41,8 @@ def header_text(value: bytes) -> str:
 def is_grpc_content_type(content_type: bytes) -> bool:
     """Whether a content-type is gRPC's, whatever the message format."""
     rest = content_type.lower().removeprefix(b"application/grpc")
-    return len(rest) < len(content_type) and rest[:1] in (b"", b"+", b";")
+    has_prefix = len(rest) < len(content_type)
+    return has_prefix and rest[:1] in (b"", b"+", b";")  # as in application/grpc+proto, but not grpc-web
 
 
 def parse_grpc_timeout(value: bytes) -> tuple[float, str | None]:
@@ -65,6 +65,7 @@ def parse_grpc_timeout(value: bytes) -> tuple[float, str | None]:
 def decode_binary_header(coded: bytes) -> list[bytes] | None:
     """Decode the comma-separated base64 values of a ``-bin`` header; return ``None`` if invalid."""
     try:
+        # gRPC lets a sender omit the padding.
         return [b64decode(value + b"=" * (-len(value) % 4), validate=True) for value in coded.split(b",")]
     except binascii.Error:
         return None

@@ -39,11 +39,11 @@ def parse_timeout_header(value: bytes) -> float | Refusal:
 
 def find_request_refusal(request: Request, varying_value: float | Refusal | None) -> Refusal | None:
     """Return the reason to reject a request, if any. A bad content type precedes a bad timeout."""
-    if isinstance(varying_value, Refusal) and (
-        request.refusal is None or request.refusal.http_status != _HTTP_UNSUPPORTED_MEDIA_TYPE
-    ):
-        return varying_value
-    return request.refusal
+    refusal = request.refusal
+    has_bad_content_type = refusal is not None and refusal.http_status == _HTTP_UNSUPPORTED_MEDIA_TYPE
+    if isinstance(varying_value, Refusal) and not has_bad_content_type:
+        return varying_value  # the result of `parse_timeout_header`
+    return refusal
 
 
 class RequestParser:
@@ -68,11 +68,9 @@ class RequestParser:
         request = Request(method.unary, method.stream, encoding, tuple(headers), refusal)
         if self._parse_metadata is not None:
             request = request._replace(terms=self._parse_metadata(request))
-        return (
-            request
-            if self._call_counters is None
-            else request._replace(calls=self._call_counters.counts_for_request(request))
-        )
+        if self._call_counters is not None:  # last, because the label may depend on ``terms``
+            request = request._replace(calls=self._call_counters.counts_for_request(request))
+        return request
 
     def _find_header_refusal(
         self, headers: list[Header], fields: Mapping[bytes, bytes], encoding: bytes

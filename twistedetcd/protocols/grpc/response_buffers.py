@@ -87,7 +87,8 @@ class ConnectionBacklog:
 
     def update(self, held_bytes: int, sent_bytes: int, is_stall_check: bool) -> None:
         """Record the size of the send buffer, and a count that changes whenever its client reads."""
-        self._checks += is_stall_check
+        if is_stall_check:
+            self._checks += 1
         if sent_bytes != self._sent_bytes:
             self.stalled_checks = 0
         elif is_stall_check:
@@ -101,12 +102,18 @@ _Stream = TypeVar("_Stream", bound=Call | ConnectionBacklog)
 def choose_streams_to_end(
     streams: Iterable[tuple[_Stream, SendQueue | ConnectionBacklog]], excess_bytes: int
 ) -> list[_Stream]:
-    """Return which stalled streams to end to free ``excess_bytes``: large ones first, the longest stalled."""
+    """
+    Return which stalled streams to end to free ``excess_bytes``: large ones first, the longest stalled.
+
+    An open stream with a small backlog is spared, so the result may free less.
+    """
+    longest_stalled_first = sorted(streams, key=lambda stream: stream[1].stalled_checks, reverse=True)
+    large = [(call, queue) for call, queue in longest_stalled_first if queue.bytes > LARGE_BACKLOG_BYTES]
+    small = [(call, queue) for call, queue in longest_stalled_first if queue.bytes <= LARGE_BACKLOG_BYTES]
     chosen = []
-    for call, queue in sorted(
-        streams, key=lambda stream: (stream[1].bytes <= LARGE_BACKLOG_BYTES, -stream[1].stalled_checks)
-    ):
-        if excess_bytes > 0 and (call.done or queue.bytes > PROTECTED_BACKLOG_BYTES_MAX):
+    for call, queue in large + small:
+        is_protected = not call.done and queue.bytes <= PROTECTED_BACKLOG_BYTES_MAX
+        if excess_bytes > 0 and not is_protected:
             chosen.append(call)
             excess_bytes -= queue.bytes + SEND_QUEUE_OVERHEAD_BYTES
     return chosen
@@ -120,6 +127,20 @@ def _end_stalled_streams(streams: Iterable[tuple[Call, SendQueue]], excess_bytes
 def _end_stalled_call(call: Call) -> None:
     call.connection.counters.record_refusal("stalled_streams")
     call.connection.end_stalled_call(call)
+
+
+def _end_stalled_readers(
+    connections: Sequence[ResponseBuffers], http1_backlogs: Sequence[ConnectionBacklog], excess_bytes: int
+) -> None:
+    """Free memory of a whole port, for which gRPC streams and HTTP/1.1 connections compete alike."""
+    stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
+    stalled = [stream for connection in connections for stream in connection.stalled_streams()]
+    stalled += [(one, one) for one in http1_backlogs if one.may_be_ended]  # It is both stream and queue.
+    for stream in choose_streams_to_end(stalled, excess_bytes):
+        if isinstance(stream, ConnectionBacklog):
+            stream.end()
+        else:
+            _end_stalled_call(stream)
 
 
 def is_ordinary(length: int) -> bool:
@@ -161,26 +182,20 @@ class PortResponseBuffers:
             budget.hold(connection, connection.unread_response_bytes())
         for backlog in http1_backlogs:
             budget.hold(backlog, backlog.bytes)
-        if budget.is_full:
+        if budget.is_full:  # The largest response does not count, because one alone may exceed the limit.
             budget.limit_bytes += max(
                 [connection.largest_backlog_bytes() for connection in connections]
                 + [backlog.bytes for backlog in http1_backlogs]
             )
         excess_bytes = budget.used_bytes - budget.limit_bytes
+        # A read that is being executed again keeps its place in the budget, but adds nothing to the excess.
         for connection in connections:
             self.admit(connection, connection.resumed_read_bytes)
         if excess_bytes <= 0:
             self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
         else:
             self.connection_bytes_max = OVERLOAD_CONNECTION_UNREAD_MAX
-            stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
-            stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-            stalled += [(one, one) for one in http1_backlogs if one.may_be_ended]
-            for stream in choose_streams_to_end(stalled, excess_bytes + http1_waiting_bytes):
-                if isinstance(stream, ConnectionBacklog):
-                    stream.end()
-                else:
-                    _end_stalled_call(stream)
+            _end_stalled_readers(connections, http1_backlogs, excess_bytes + http1_waiting_bytes)
 
     def has_space(self, length: int) -> bool:
         """Return whether a response fits."""
@@ -241,6 +256,7 @@ class ResponseBuffers:
         return not budget.is_full or self._is_small(budget, length)
 
     def _is_small(self, budget: Budget[Any], length: int) -> bool:
+        """Return whether a response is negligible beside the unread ones; see `SMALL_SHARE_DIVISOR`."""
         return length * SMALL_SHARE_DIVISOR * (len(budget.held) or 1) <= self.unread_bytes_max
 
     def close(self) -> None:
@@ -271,13 +287,16 @@ class ResponseBuffers:
     def admit_read(self, call: Call, length: int) -> bool:
         """Return whether a read's response may be sent now, and count it if so."""
         if self._resumed_read is not None and call is self._resumed_read[0]:
-            return True
+            return True  # `next_read` has admitted and counted it.
         if not self._read_fits(call, length, is_next=not self.unary.waiting):
             return False
         self._port.admit(self, length)
         return True
 
     def _read_fits(self, call: Call, length: int, is_next: bool = True) -> bool:
+        """
+        Return whether a response has space.  It may overtake others only if it takes next to none.
+        """
         return self._port.has_space(length) and (
             (is_next and not self.unary.is_full)
             or self._is_small(self.unary, length)
@@ -289,6 +308,7 @@ class ResponseBuffers:
         http2 = self._http2
         return (
             length < min(call.send_window, http2.send_window)
+            # No response is being encoded, or is on its way to the socket.
             and self.unread_response_bytes() == http2.queued_response_bytes
             and not http2.ready
         )
@@ -305,7 +325,10 @@ class ResponseBuffers:
     @property
     def resumed_read_bytes(self) -> int:
         """The expected size of the response to the read that is being executed again, or 0."""
-        return 0 if self._resumed_read is None or self._resumed_read[0].done else self._resumed_read[1]
+        if self._resumed_read is None:
+            return 0
+        call, length = self._resumed_read
+        return 0 if call.done else length
 
     def next_read(self) -> Call | None:
         """Return the postponed read to execute now, if any. One runs at a time, as its size may change."""
@@ -364,15 +387,17 @@ class ResponseBuffers:
         http2.count_stalls()
         # If the client reads nothing at all, ending one of its streams would not help the others.
         if http2.send_window > 0 and not self.transport_buffered_bytes:
-            for budget, has_waiters in (
-                (self.unary, self.unary.waiting or has_waiting_requests),
-                (self.streams, self.streams.waiting),
-            ):
-                if (budget.is_full and has_waiters) or http2.has_too_many_blocked_streams:
-                    stalled = [(call, queue) for call, queue in self.stalled_streams() if call in budget.held]
-                    stalled_bytes = sum(budget.held[call] for call, _ in stalled)
-                    _end_stalled_streams(stalled, stalled_bytes - budget.limit_bytes // STALLED_SHARE_DIVISOR)
+            # Large requests wait for the unary budget too; see `RequestBuffers._fits`.
+            self._reclaim_if_needed(self.unary, has_waiters=bool(self.unary.waiting) or has_waiting_requests)
+            self._reclaim_if_needed(self.streams, has_waiters=bool(self.streams.waiting))
         _end_stalled_streams(self.stalled_streams(), self.bytes_above_ceiling())
         # What has become small must not wait behind what is still too large.
         self.unary.move_to_front(self._read_fits)
         self.streams.move_to_front(lambda _, length: self._message_fits(length))
+
+    def _reclaim_if_needed(self, budget: Budget[Any], has_waiters: bool) -> None:
+        """If others need a budget, end its stalled streams until they hold no more than their share."""
+        if (budget.is_full and has_waiters) or self._http2.has_too_many_blocked_streams:
+            stalled = [(call, queue) for call, queue in self.stalled_streams() if call in budget.held]
+            stalled_bytes = sum(budget.held[call] for call, _ in stalled)
+            _end_stalled_streams(stalled, stalled_bytes - budget.limit_bytes // STALLED_SHARE_DIVISOR)

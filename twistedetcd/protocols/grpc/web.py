@@ -79,6 +79,7 @@ class Connection(server.Connection):
         call.request_bytes += len(data)
         bridge.message_received(data)
         if not call.done:
+            # The whole body is paced like one gRPC message.
             self.request_buffers.record_data(call, len(data), call.request_bytes, bridge.content_length, now)
             if call.request_bytes == bridge.content_length:
                 self.request_buffers.finish_message(call)
@@ -119,6 +120,7 @@ class HTTPBridge:
     ) -> None:
         self._http2_call = call
         length = int(call.request.metadata(b"content-length") or 0)
+        # The gateway accepts twice the size of a message, to allow for base64 and field names.
         self.content_length = length if length <= 2 * call.connection.message_bytes_max else 0
         """The body's size, if it is paced like a gRPC message. The site itself must limit any other body."""
         self._http_factory = http
@@ -196,9 +198,12 @@ class HTTPBridge:
         """
         call = self._http2_call
         connection, buffers = call.connection, call.connection.response_buffers
-        if call.done or (again is None and not buffers.make_space_for_response(length)):
+        if call.done:
             return Reservation.REFUSED
-        if again is not None and not buffers.admit_read(call, length):
+        if again is None:  # The response to a write cannot wait.
+            if not buffers.make_space_for_response(length):
+                return Reservation.REFUSED
+        elif not buffers.admit_read(call, length):
             call.again = again
             return Reservation.POSTPONED if connection.postpone_read(call, length) else Reservation.REFUSED
         buffers.unary.hold(self, buffers.unary.held.get(self, 0) + length)
@@ -210,23 +215,22 @@ class HTTPBridge:
 
     def write(self, data: bytes) -> None:
         """Forward HTTP/1.1 response bytes to the stream."""
-        if self._http2_call.done:
+        call = self._http2_call
+        if call.done:
             return
         if self._partial_response_headers is not None:
             data = self._send_response_headers(self._partial_response_headers + data)
-        if (
-            not self._has_response_body_started
-            and len(data) >= SMALL_MESSAGE_BYTES_MAX
-            and not self._has_reservation
-            and not self._http2_call.connection.response_buffers.make_space_for_response(len(data))
-        ):
+        # A large body that has reserved no memory is admitted at its start, like the response to a write.
+        is_admitted = self._has_response_body_started or self._has_reservation
+        needs_space = not is_admitted and len(data) >= SMALL_MESSAGE_BYTES_MAX
+        if needs_space and not call.connection.response_buffers.make_space_for_response(len(data)):
             self._mark_call_done()
-            self._http2_call.connection.http2.reset(self._http2_call, ErrorCode.ENHANCE_YOUR_CALM)
+            call.connection.http2.reset(call, ErrorCode.ENHANCE_YOUR_CALM)
         elif data:
             self._has_response_body_started = True
-            self._cancel_reservation()
-            self._http2_call.connection.mark_output_pending()
-            queued_bytes = self._http2_call.connection.http2.send_data(self._http2_call, data)
+            self._cancel_reservation()  # From here on, the send queue counts the bytes.
+            call.connection.mark_output_pending()
+            queued_bytes = call.connection.http2.send_data(call, data)
             if queued_bytes and self._response_producer is not None and self._is_producer_running:
                 self._is_producer_running = False
                 self._response_producer.pauseProducing()
@@ -245,8 +249,10 @@ class HTTPBridge:
             fields = _to_http2_headers(head)
             self._http2_call.connection.mark_output_pending()
             self._http2_call.connection.http2.send_headers(self._http2_call, encode(fields))
-            if not fields[0][1].startswith(b"1"):
+            _, status = fields[0]
+            if not status.startswith(b"1"):  # After a 1xx response, other headers follow.
                 self._partial_response_headers = None
+                # A body of unknown size is a stream, such as a watch, and counts against that budget.
                 self._http2_call.is_streaming = not (
                     self._has_reservation or b"content-length" in dict(fields)
                 )
