@@ -4,6 +4,7 @@ Run trial on one tier of tests or on all that can run, with a report that is sho
 Usage: ``python -m tests.runner [--tier=NAME] [TRIAL_ARGUMENT...]``.
 """
 
+import os
 import sys
 import time
 from collections import Counter
@@ -62,7 +63,14 @@ class Options(trial.Options):
     optParameters = (("tier", None, None, f"Run only this tier: {' or '.join(TIERS)}."),)
 
 
+def enable_bytecode_cache():
+    """Override PYTHONDONTWRITEBYTECODE, with which each worker and subprocess would compile the source."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    sys.dont_write_bytecode = False
+
+
 def main():
+    enable_bytecode_cache()
     options = Options()
     options.parseOptions()
     tiers = [TIERS[options["tier"]]] if options["tier"] else TIERS.values()

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import warnings
 from pathlib import Path
 from types import ModuleType
 
@@ -56,3 +57,24 @@ class ScratchTests(SynchronousTestCase):
 
     def test_failing_test_keeps_its_files_even_if_only_a_cleanup_fails(self):
         self.assertTrue(self.run_test(int, "not a number").exists())
+
+
+class WarningTests(SynchronousTestCase):
+    def test_test_sees_a_warning_that_python_has_already_shown_once(self):
+        def warn():
+            warnings.warn("repeated", stacklevel=1)
+
+        seen = []
+
+        class Case(SynchronousTestCase):
+            def test(self):
+                warn()
+                seen.extend(warning["message"] for warning in self.flushWarnings())
+
+        with warnings.catch_warnings(record=True) as shown:
+            warnings.simplefilter("default")
+            warn()
+            warn()
+            self.assertEqual(1, len(shown))
+            Case("test").run(TestResult())
+        self.assertEqual(["repeated"], seen)
