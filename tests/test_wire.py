@@ -115,6 +115,7 @@ class EntryTests(SynchronousTestCase):
     def test_entry_round_trips_through_encoding(self, value: Entry) -> None:
         self.assertEqual(value, wire.decode_entry(wire.encode_entry(value)))
 
+    @extended
     @given(st.binary(max_size=40))
     @property_settings
     def test_decoding_arbitrary_bytes_as_entry_raises_only_value_error(self, data: bytes) -> None:
@@ -168,6 +169,7 @@ class SnapshotTests(SynchronousTestCase):
         self.assertEqual(message.SerializeToString(), wire.encode_snapshot(snapshot))
         self.assertEqual(snapshot, wire.decode_snapshot(message.SerializeToString()))
 
+    @extended
     @given(st.integers(0, 2**32 - 1), st.binary(min_size=1, max_size=300))
     @property_settings
     def test_snapshot_file_envelope_encodes_like_protobuf_and_round_trips(
@@ -272,6 +274,7 @@ class MessageTests(SynchronousTestCase):
             with self.assertRaises(ValueError, msg=data):
                 wire.decode_message(bytes.fromhex(data))
 
+    @extended
     @given(st.binary(max_size=60))
     @property_settings
     def test_decoding_arbitrary_bytes_as_message_raises_only_value_error(self, data: bytes) -> None:

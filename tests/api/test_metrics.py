@@ -14,6 +14,7 @@ from tests.api.http.http_case import HTTPCase
 from tests.api.metric_samples import samples
 from tests.descriptors import HAS_PROC
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.calls import label
 from twistedetcd.api.metrics.families import gauges, render_registry
@@ -32,6 +33,7 @@ class MetricsTests(SynchronousTestCase):
         self.running = MemberHarness().start()
         self.metrics = Metrics(self.running.member)
 
+    @extended
     def test_each_scrape_reports_the_current_raft_and_store_state(self) -> None:
         for key in (b"a", b"b"):
             self.running.put(key)
@@ -180,12 +182,14 @@ class MetricsTests(SynchronousTestCase):
         self.assertLessEqual({"0.001", "1", "16", "+Inf"}, bounds)
         self.assertEqual(set(), {bound for bound in bounds if bound.endswith(".0")})
 
+    @extended
     def test_scrapes_are_counted_including_the_one_in_flight(self) -> None:
         for count in (1, 2):
             found = samples(self.metrics.text())
             self.assertEqual(count, found["promhttp_metric_handler_requests_total{code=200}"])
             self.assertEqual(1, found["promhttp_metric_handler_requests_in_flight"])
 
+    @extended
     def test_members_in_one_process_have_separate_registries(self) -> None:
         other = MemberHarness().start()
         other.put(b"k")

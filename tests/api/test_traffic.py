@@ -3,11 +3,13 @@
 from twisted.internet.address import IPv4Address
 
 from tests.api.calls import APICase, FakeCall
+from tests.tiers import extended
 from twistedetcd.api.inspect.traffic import CLIENTS_KEPT_AFTER_EVICTION, ClientTraffic
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.tokens import SimpleTokens
 
 
+@extended
 class TrafficTests(APICase):
     def test_client_statistics_evict_idle_clients_but_keep_the_total_request_count_exact(self):
         clients = ClientTraffic(Identity(self.member.auth, SimpleTokens(self.member)))

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ENTRY, ApplierHarness, op_delete, op_put, op_txn
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import Request
 from twistedetcd.errors import (
@@ -98,6 +99,7 @@ class RevokeTests(LeaseCase):
         self.assert_rejected(LeaseNotFoundError, lambda: self.member.revoke(A))
         self.assert_rejected(LeaseNotFoundError, lambda: self.member.revoke(0))
 
+    @extended
     def test_lease_with_many_keys_stays_fully_readable_until_its_revocation_completes(self) -> None:
         """The lease and its keys are removed in the same backend batch."""
         count = 5 * SLICE_KEYS

@@ -131,6 +131,7 @@ class DecodeTests(SynchronousTestCase):
         for length in range(len(data)):
             self.assertRaises((DecodeError, ValueError), decode, data[:length])
 
+    @extended
     @SETTINGS
     @given(data=st.binary(max_size=60))
     def test_arbitrary_bytes_raise_only_documented_errors(self, data: bytes) -> None:
@@ -170,6 +171,7 @@ def _length(data: bytes) -> bytes:
 class IdTests(SynchronousTestCase):
     """Reading the request ID from an entry's data."""
 
+    @extended
     @SETTINGS
     @given(number=ids)
     def test_request_id_returns_the_id_the_encoder_assigned(self, number: int) -> None:

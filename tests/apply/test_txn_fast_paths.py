@@ -43,6 +43,7 @@ def general_path():
 
 
 class ApplyTests(SynchronousTestCase):
+    @extended
     def test_fast_and_general_paths_give_same_responses_and_records(self):
 
         def outcome(member):

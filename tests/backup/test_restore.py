@@ -277,6 +277,7 @@ class TimeTests(BackupCase):
         self.stop()
         self.assertIn("is unknown", self.failed_restore_errors("--to", self.now(5)))
 
+    @extended
     def test_downtime_before_a_forced_membership_change_is_not_part_of_the_new_history(self):
         """The members that ``--force-new-cluster`` removes may have had later writes."""
         self.start()
@@ -326,6 +327,7 @@ class SeveralTimelinesTests(BackupCase):
         self.assertEqual([False, True], [row["recommended"] for row in ranges(self.source)])
         self.assertIn("lacks later writes", self.restore_notices("--timeline", self.old))
 
+    @extended
     def test_restore_takes_each_point_from_the_timeline_that_has_it(self):
         self.assertEqual(self.member_state(), self.restored_state())
         for flags in ((), ("--timeline", self.new)):
@@ -343,6 +345,7 @@ class SeveralTimelinesTests(BackupCase):
                 utl(*command, stderr=True), "(?s)is damaged.*trying timeline.*restored revision 3"
             )
 
+    @extended
     def test_latest_state_is_not_taken_from_a_timeline_that_ended_earlier(self):
         flip_one_bit(*self.files(f"{self.new}/*.db"))
         self.assertRegex(self.failed_restore_errors(), f"(?s)is damaged.*--timeline={self.old}")
@@ -360,6 +363,7 @@ class SeveralTimelinesTests(BackupCase):
         with patch.object(time, "time", return_value=1_700_000_000 + 47 * 3600):
             self.assertIn(f"keep timeline {self.old}: it is within", self.prune("--older-than=1h", "--yes"))
 
+    @extended
     def test_prune_neither_deletes_a_copy_nor_counts_on_it(self):
         shutil.copytree(self.source, self.data_dir / "copy")
         (self.data_dir / "copy").rename(self.source / "keep")

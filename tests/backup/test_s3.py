@@ -6,6 +6,7 @@ from unittest.mock import Mock
 from botocore.exceptions import ClientError
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.backup.s3 import S3Target
 
 
@@ -58,6 +59,7 @@ class S3TargetTests(SynchronousTestCase):
             error = self.assertRaises(OSError, list, self.target.read("a"))
             self.assertEqual(is_missing, isinstance(error, FileNotFoundError))
 
+    @extended
     def test_a_store_that_changes_uploads_gets_no_backup_file(self):
         self.framing = b"3e\r\n"
         error = self.assertRaises(OSError, self.target.write, "member/a", BytesIO(b"content"))
@@ -67,6 +69,7 @@ class S3TargetTests(SynchronousTestCase):
         self.target.write("member/a", BytesIO(b"content"))
         self.assertEqual({"etcd/member/a": b"content"}, self.objects)
 
+    @extended
     def test_a_bucket_that_forbids_deletion_keeps_one_file_of_that_check(self):
         self.client.delete_object, self.framing = Mock(side_effect=refusal(403, "AccessDenied")), b"3e\r\n"
         for _ in range(3):

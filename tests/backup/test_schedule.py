@@ -56,6 +56,7 @@ class ScheduleTests(BackupCase):
             self.assertEqual(second if second < 5 else 0, self.backups.status().lag_seconds)
         self.assertEqual([5, 25, 45], upload_seconds)
 
+    @extended
     def test_member_without_a_quorum_lags_after_two_seconds_and_fails_every_minute(self):
         self.start()
         self.advance(10)

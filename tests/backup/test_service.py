@@ -68,6 +68,7 @@ class ArchiveTests(BackupCase):
         self.assertEqual(([(1, 23)], 1), (self.revision_ranges(), len(self.files("*.db"))))
         self.assertEqual(self.member_state(), self.restored_state())
 
+    @extended
     def test_restart_takes_a_snapshot_if_the_unarchived_entries_cannot_be_recovered(self):
         self.crash_with_unarchived_entries()
         self.patch(service, "QUEUE_BYTES_MAX", 0)
@@ -160,6 +161,7 @@ class ArchiveTests(BackupCase):
             states, [self.restored_state("--timeline", one["timeline"]) for one in ranges(self.source)]
         )
 
+    @extended
     def test_timeline_whose_snapshot_has_unarchived_writes_is_not_taken_for_a_prefix(self):
         self.start()
         self.put()
@@ -321,6 +323,7 @@ class WarningTests(BackupCase):
         self.advance(10)
         self.assertEqual("", self.listed())
 
+    @extended
     def test_failed_first_upload_warns_at_once_and_the_first_snapshot_follows_the_repair(self):
         with patch.object(targets.shutil, "copyfileobj", side_effect=PermissionError(errno.EACCES, "denied")):
             self.start()
@@ -482,10 +485,12 @@ class TargetFailureTests(BackupCase):
         self.start(backup_interval_seconds=10, backup_keep=1)
         return snapshots
 
+    @extended
     def test_lower_keep_frees_a_full_target_before_the_next_upload(self):
         snapshots = self.restart_on_full_target_with_lower_keep(lambda _: None)
         self.assertEqual(snapshots[-2:], self.files("*.db"))
 
+    @extended
     def test_lower_keep_retains_the_last_intact_snapshot(self):
         snapshots = self.restart_on_full_target_with_lower_keep(lambda paths: paths[-1].write_bytes(b"?"))
         self.assertEqual(snapshots[-3:], self.files("*.db"))
@@ -501,6 +506,7 @@ class TargetFailureTests(BackupCase):
         self.assertEqual(b"abc", b"".join(target.read("slow")))
         self.assertRaises(ConnectionResetError, list, target.read("dead"))
 
+    @extended
     def test_target_that_is_empty_at_a_restart_keeps_raising_the_failure_metric(self):
         self.start()
         self.stop()
@@ -630,6 +636,7 @@ class TargetFailureTests(BackupCase):
         self.stop()
         self.assertEqual([], self.warnings)
 
+    @extended
     def test_first_listing_is_lag_once_it_fails(self):
         self.start()
         held = self.restart_with_held_listing()

@@ -79,6 +79,7 @@ class StopTests(BackupCase):
         self.stop_within(2, stopped)
         self.assertEqual(state, self.restored_state())
 
+    @extended
     def test_stop_tries_a_repaired_target_without_waiting_for_the_backoff(self):
         with patch.object(service.TimelineWriter, "add_snapshot", self.refuse_snapshot):
             self.start_briefly()

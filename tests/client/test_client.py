@@ -15,6 +15,7 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.api.methods import methods
 from twistedetcd.client.channel import connect
@@ -529,6 +530,7 @@ class LeaseTests(ClientCase):
         self.result(lock.release())  # it is not held any more
         self.assertEqual(0, self.result(self.client.range(*prefix(b"L"))).count)
 
+    @extended
     def test_lock_can_be_reacquired_after_its_lease_is_lost(self) -> None:
         lock = self.client.lock(b"L")
         for _ in range(2):

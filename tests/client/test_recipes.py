@@ -117,6 +117,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.cluster.advance(1)
         self.assertEqual(b"2", self.result(self.client.get("a")).value)
 
+    @extended
     def test_late_attempt_of_a_lost_claim_does_not_hold_a_second_job(self):
         self.result(self.jobs.put("a"))
         delayed = self.time_out_next_conditional_txn()
@@ -291,6 +292,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
                 self.cluster.advance(step / 2000)
             self.assertNotIn(None, self.result(gatherResults(tries)))
 
+    @extended
     def test_block_that_moved_to_another_exit_stack_releases_its_own_slot(self):
         semaphore = self.client.semaphore("S", 2)
 
@@ -379,6 +381,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.result(self.client.close())
         self.assertEqual([], self.keys())
 
+    @extended
     def test_mirror_is_disconnected_during_an_outage_and_a_ttl_expires(self):
         revision, mirror = self.result(self.client.put("a", "", ttl_seconds=30)), self.client.mirror("a")
         self.result(mirror.synced)

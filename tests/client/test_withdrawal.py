@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd import errors, prefix
 from twistedetcd.bridge.handles import BaseElection, BaseLock
 from twistedetcd.bridge.recipes import BaseSemaphore
@@ -61,6 +62,7 @@ class WithdrawalTests(ClusterMixin, SynchronousTestCase):
         for attempt in attempts:
             self.assertIn("no quorum", str(self.failureResultOf(attempt, errors.CallTimeoutError).value))
 
+    @extended
     def test_cancellation_is_immediate_and_its_cleanup_lasts_at_most_a_second(self):
         jobs = [self.lock._acquire(None), self.semaphore._acquire(60), self.election._make_campaign_job("")]
         attempts = [self.start(job) for job in jobs]

@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.compatibility.surface import class_members
+from tests.tiers import extended
 from twistedetcd._moved.tables import MEMBER_RENAMES_BY_MODULE
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.protocols.grpc import Call
@@ -18,6 +19,7 @@ from twistedetcd.testing.packets import Lane, Packet
 
 
 class MemberAliasTests(SynchronousTestCase):
+    @extended
     def test_every_alias_has_a_target(self):
         for module, classes in MEMBER_RENAMES_BY_MODULE.items():
             for name, renames in classes.items():

@@ -37,6 +37,7 @@ class MovedTests(SynchronousTestCase):
     def test_unknown_module_in_a_moved_package_is_not_found(self):
         self.assertRaises(ModuleNotFoundError, import_module, "twistedetcd.ctl.nothing")
 
+    @extended
     def test_console_script_of_an_earlier_release_still_runs(self):
         program = "from twistedetcd.ctl.main import main; main()"
         self.assertIn(b"version", subprocess.check_output([sys.executable, "-c", program, "version"]))

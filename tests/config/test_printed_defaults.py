@@ -6,6 +6,7 @@ from inspect import getmembers
 from twisted.trial.unittest import SynchronousTestCase
 
 from scripts.generate_options import options_source
+from tests.tiers import extended
 from twistedetcd.config import Config, help_text, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.config.manual import flags_markdown
@@ -25,6 +26,7 @@ def behavior(*arguments):
 
 
 class PrintedDefaultTests(SynchronousTestCase):
+    @extended
     def test_passing_a_printed_default_changes_nothing(self):
         printed = re.findall(r"^\| `(--[\w-]+)` \| `(.*?)` \| ", flags_markdown(), re.MULTILINE)
         self.assertIn(("--max-wals", "5"), printed)

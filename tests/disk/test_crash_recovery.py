@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import WAL_DIRS, CrashScenario, DiskMember
+from tests.tiers import extended
 from twistedetcd.testing.seeds import parse_seeds
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.reading import committed_snapshots
@@ -19,10 +21,10 @@ SEEDS = parse_seeds(os.environ.get("SEEDS", "50"))
 class CrashRecoveryTests(SynchronousTestCase):
     """A member with its real WAL, snapshots and raft, on a simulated disk and a fake clock."""
 
-    def test_crashes_lose_no_acknowledged_put(self) -> None:
+    def check_seeds(self, seeds: Sequence[int]) -> None:
         """A failure names the seed that replays it."""
         acknowledged = snapshots = 0
-        for seed in SEEDS:
+        for seed in seeds:
             scenario = CrashScenario(seed, wal_dir=WAL_DIRS[seed % 2])
             try:
                 scenario.run()
@@ -30,8 +32,15 @@ class CrashRecoveryTests(SynchronousTestCase):
                 raise AssertionError(f"seed {seed}: {error}") from error
             acknowledged += len(scenario.acknowledged)
             snapshots += scenario.snapshots
-        self.assertGreater(acknowledged, 20 * len(SEEDS))
-        self.assertGreater(snapshots, len(SEEDS) // 2)  # about one start per seed is from a snapshot
+        self.assertGreater(acknowledged, 20 * len(seeds))
+        self.assertGreater(snapshots, len(seeds) // 2)  # about one start per seed is from a snapshot
+
+    @extended
+    def test_crashes_lose_no_acknowledged_put(self) -> None:
+        self.check_seeds(SEEDS)
+
+    def test_crashes_of_a_few_seeds_lose_no_acknowledged_put(self) -> None:
+        self.check_seeds(range(6))
 
     def test_purged_segment_that_a_power_loss_brings_back_hides_no_later_snapshot(self) -> None:
         files, directory = SimulatedFiles(Random(0)), "/var/lib/one/member/wal"

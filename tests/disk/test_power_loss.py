@@ -83,6 +83,7 @@ class PowerLossCase(ConversionCase):
         return (self.snap / "backend").read_text().split()[0]
 
 
+@extended
 class StartupTests(PowerLossCase):
     def check_first_start(self, backend, *flags):
         shutil.rmtree(self.data)

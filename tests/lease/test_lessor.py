@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, LeaseExistError, LeaseNotFoundError, LeaseTTLTooLargeError
 from twistedetcd.interfaces import ILessor
@@ -268,6 +269,7 @@ class PrimaryTests(LessorCase):
         self.assertEqual([], self.due(60.9))
         self.assertEqual([1, 2], sorted(self.due(61.0)))
 
+    @extended
     def test_leases_stay_usable_while_promotion_is_in_progress(self) -> None:
         count = 2 * LEASES_PER_SORT_SLICE + 10
         for lease_id in range(1, count + 1):

@@ -85,6 +85,7 @@ class FailureTests(SynchronousTestCase):
         """Return whether a put succeeded."""
         return isinstance(put.result, int)
 
+    @extended
     def test_quorum_loss_gives_the_documented_errors_but_allows_serializable_reads(self) -> None:
         client = self.start_cluster(3)
         leader = self.cluster.leader

@@ -23,6 +23,7 @@ from twistedetcd.errors import StoppedError
 from twistedetcd.testing.cluster import SimulatedCluster
 
 
+@extended
 class TutorialTests(SynchronousTestCase):
     """The program that follows a key."""
 

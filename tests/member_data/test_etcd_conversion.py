@@ -268,6 +268,7 @@ class FromEtcdTests(ConversionCase):
             with mock.patch.object(LMDBBackend, "write", lossy_write):
                 self.assert_refused("the copy is damaged")
 
+    @extended
     def test_conversion_refuses_a_store_that_nearly_fills_the_quota(self):
         """Without the quota flag, an import only warns."""
         self.write_database(self.db, 7, {KEY: {record_key(2, 0): RECORD}, b"filler": {b"k": bytes(95_000)}})
@@ -332,6 +333,7 @@ class FromEtcdTests(ConversionCase):
             for action in (self.convert_backend, self.import_etcd_data_dir, partial(self.restore, self.db)):
                 self.assert_refused(reason, action)
 
+    @extended
     def test_entry_that_only_etcd_can_apply_is_refused_unless_already_applied(self):
         nested = b""
         for tag in (b"\x22", b"\x12") * 60:

@@ -112,6 +112,7 @@ class LostStoreTestsMixin:
 class LMDBTests(LostStoreTestsMixin, ServiceCase):
     file_name = "db"
 
+    @extended
     @inlineCallbacks
     def test_rolled_back_wal_is_damage(self):
         yield self.write()
@@ -126,6 +127,7 @@ class LMDBTests(LostStoreTestsMixin, ServiceCase):
         written = self.write(*flags, count=20, value=bytes(60_000))
         return written.addCallback(lambda _: min(wal.glob("*.wal")).unlink())
 
+    @extended
     @inlineCallbacks
     def test_snapshots_rolled_back_behind_a_purged_wal_are_damage(self):
         flag = f"--wal-dir={self.mktemp()}"
@@ -217,6 +219,7 @@ class TopLevelBerkeleyDBTests(BerkeleyDBTests):
         (self.snap / "backend").write_text("berkeleydb\n")
 
 
+@extended
 class RestoredMemberTests(UtlCase):
     @inlineCallbacks
     def test_wal_of_a_restored_member_does_not_rebuild_its_store(self):

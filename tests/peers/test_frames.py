@@ -90,6 +90,7 @@ class HelloTests(SynchronousTestCase):
         later = json.dumps({**fields, "protocol": PROTOCOL_VERSION + 1, "colour": "blue"}).encode()
         self.assertEqual(Hello(1, 2, 3, Lane.BULK, "4.0.0", PROTOCOL_VERSION + 1), Hello.decode(later))
 
+    @extended
     @given(st.binary(max_size=100))
     def test_random_bytes_are_rejected_as_a_malformed_hello(self, data: bytes) -> None:
         self.assertRaises(FrameError, Hello.decode, data)

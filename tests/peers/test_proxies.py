@@ -88,6 +88,7 @@ class ProxiedPeerTests(PeerPortCase):
     def test_proxy_whose_member_is_down_is_not_reported(self):
         self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
 
+    @extended
     def test_another_member_or_cluster_behind_the_proxy_is_not_reported(self):
         for identity in ({"member": OTHER}, {"cluster": CLUSTER + 1}):
             self.start_peer(**identity)

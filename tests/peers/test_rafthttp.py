@@ -9,6 +9,7 @@ from zope.interface import alsoProvides
 
 from tests.peers.port_support import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase
 from tests.peers.rafthttp_support import make_transport
+from tests.tiers import extended
 from twistedetcd.errors import UnsupportedError
 from twistedetcd.interfaces import IVersionReporter
 from twistedetcd.peers.limits import PeerConnectionLimits
@@ -248,6 +249,7 @@ class BadInputTests(AutoCase):
         self.clock.advance(1)
         self.assertEqual(NON_MEMBER_SENDERS_MAX, len(reads))
 
+    @extended
     def test_connection_flood_does_not_evict_the_stream_of_a_member(self):
         self.transport.add_peer(THEIRS, URLS)
         stream = self.connect_and_send(request(STREAM))
@@ -320,6 +322,7 @@ class ProtocolSelectionTests(AutoCase):
         """The native protocol is preferred where possible."""
         self.check_transport_swaps(dials_back=True)
 
+    @extended
     def test_protocol_follows_a_peers_change_of_implementation_even_if_it_cannot_dial_back(self):
         self.check_transport_swaps(dials_back=False)
 

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, single_leader
 from tests.raft.network import Network
+from tests.tiers import extended
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import (
@@ -108,6 +109,7 @@ class JointConfigurationTests(SynchronousTestCase):
         network.run_until_idle()
         return network[candidate].node.role is Role.LEADER
 
+    @extended
     def test_election_after_restart_in_joint_configuration_needs_both_majorities(self) -> None:
         for size in range(1, 6):
             for chosen in combinations(range(1, 6), size):

@@ -211,6 +211,7 @@ class ConfChangeTests(SynchronousTestCase):
         two = ConfChangeV2(ConfChangeTransition.JOINT_EXPLICIT, (ConfChangeSingle(1, 2),))
         self.assertEqual(bytes.fromhex("0802 1204 0801 1002"), encode_conf_change(two)[1])
 
+    @extended
     @given(st.binary())
     def test_decoding_arbitrary_bytes_raises_only_conf_change_error(self, data: bytes) -> None:
         for kind in (EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2):

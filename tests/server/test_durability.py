@@ -7,6 +7,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Client, HeldWAL, MemberHarness
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code, RequestTooLargeError, StoppedError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
@@ -318,6 +319,7 @@ class LimitTests(SynchronousTestCase):
         self.running.wal.release_all()
         self.assertEqual(1, self.running.store.range(b"1", None)[1])
 
+    @extended
     def test_proposals_beyond_the_queue_limit_are_rejected_until_it_drains(self) -> None:
         clients = [self.running.put(b"%d" % number) for number in range(QUEUED_PROPOSALS_MAX)]
         with self.assertRaises(TooManyRequestsError):

@@ -124,6 +124,7 @@ class CrashTests(SynchronousTestCase):
             self.successResultOf(running.ready)
         self.assertEqual(4, running.raft.term - 1, "a term for each life")
 
+    @extended
     def test_no_op_entries_advance_the_applied_index_and_replay_identically(self) -> None:
         for name, (kind, request) in CHANGES_NOTHING.items():
             before = MemberHarness().start()

@@ -37,6 +37,7 @@ class BrevityTests(SynchronousTestCase):
             found += [(name, text) for text in find_literals(ast.parse((PACKAGE / name).read_text()))]
         self.assertEqual([], [(name, text) for name, text in found if not is_brief(text)])
 
+    @extended
     def test_reason_of_a_pending_action_is_one_sentence_because_its_warning_adds_one(self):
         found = read_arguments("set_pending", "description")
         self.assertTrue(found)

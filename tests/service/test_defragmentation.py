@@ -102,6 +102,7 @@ class DefragmentationTests(ServiceCase):
             yield etcd.stopService()
             self.assertEqual(is_small, os.path.getsize(f"{self.directory}/member/snap/db") < 1_000_000)
 
+    @extended
     @inlineCallbacks
     def test_copy_left_by_an_interrupted_defragmentation_is_discarded(self) -> Any:
         etcd = yield self.started()

@@ -21,6 +21,7 @@ from tests.service.support import (
     put,
     reactor,
 )
+from tests.tiers import extended
 from twistedetcd.errors import (
     CallTimeoutError,
     EtcdError,
@@ -90,6 +91,7 @@ class FailureTests(ServiceCase):
         (await self.started()).member.failed(Failure(CallTimeoutError()))
         self.assertEqual(1, len(self.flushLoggedErrors(CallTimeoutError)))
 
+    @extended
     @inlineCallbacks
     def test_unexpectedly_closed_listening_socket_stops_the_member(self) -> Any:
         """The application is told which kind of listener it was."""

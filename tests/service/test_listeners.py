@@ -25,6 +25,7 @@ from tests.service.support import (
     config_of,
     reactor,
 )
+from tests.tiers import extended
 from tests.unix_sockets import socket_path
 from twistedetcd.config import Config
 from twistedetcd.errors import (
@@ -145,6 +146,7 @@ class ListenerTests(ServiceCase):
         failed = yield self.assertFailure(other.ready, MemberError)
         self.assertIn("cannot listen on elsewhere:1: ", str(failed))
 
+    @extended
     @inlineCallbacks
     def test_metrics_urls_serve_health_before_ready_and_no_grpc_methods(self) -> Any:
         flags = ("--initial-cluster=one=http://localhost:2380,two=http://127.0.0.1:1", "--auto-tls")

@@ -225,6 +225,7 @@ class ClusterTests(AutoCase):
         self.assertIsNone(read_damage(self.data_of(etcd)))
 
 
+@extended
 class HeldMemberTests(AutoCase):
     async def test_restored_member_serves_no_in_process_client_before_it_has_looked_for_rivals(self):
         [etcd] = await self.start_seeds(1)

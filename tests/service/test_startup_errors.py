@@ -18,6 +18,7 @@ from tests.service.support import (
     put,
     reactor,
 )
+from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import (
     BackendError,
@@ -77,6 +78,7 @@ class StartupErrorTests(ServiceCase):
         etcd = yield self.started(f"--wal-dir={wal}")
         self.assertEqual(1, etcd.member.store.count(b"a", None))
 
+    @extended
     @inlineCallbacks
     def test_backend_of_another_member_is_refused(self) -> Any:
         yield self.run_and_stop()
@@ -107,6 +109,7 @@ class StartupErrorTests(ServiceCase):
         backend.close()
         self.assert_refused("damaged")
 
+    @extended
     @inlineCallbacks
     def test_store_of_a_different_backend_is_refused(self) -> Any:
         """A store without a marker file, as the first release wrote it, is LMDB."""

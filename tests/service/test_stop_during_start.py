@@ -131,6 +131,7 @@ class CallbackTests(AutoCase):
         await holder.stopService()
         self.assert_nothing_left()
 
+    @extended
     async def test_restart_in_a_callback_fails_the_first_start_and_completes_the_second(self):
         [etcd] = await self.start_seeds(1)
         await etcd.stopService()

@@ -43,7 +43,6 @@ class DistantFromTheStartTests(MembershipScenario):
         self.world.network.faults = LinkFaults(latency_seconds=(0.6, 0.6))
         self.wait_until(self.cluster.recovered, 60)
 
-    @quick
     def test_members_agree_on_their_version_and_can_raise_an_alarm(self):
         self.wait_until(lambda: self.assembly(self.leader).member.cluster.version.startswith("3.6"))
         alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE, memberID=1)

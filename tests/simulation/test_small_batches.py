@@ -4,7 +4,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.members import MembershipScenario
 from tests.simulation.test_voters import opened
-from tests.tiers import quick
+from tests.tiers import extended, quick
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.storage.committer import is_worth_committing
 
@@ -46,6 +46,7 @@ class DefaultTests(SmallBatchCase):
         self.assertGreater(member.pending.operations, 0)
         return member
 
+    @extended
     def test_steady_small_writes_are_committed_every_two_seconds(self):
         self.assertIn(self.count_commits_in_four_seconds_of_puts(), (1, 2, 3))
 
@@ -78,7 +79,6 @@ class DefaultTests(SmallBatchCase):
         self.assertEqual(hashes, self.kv_hashes())
 
 
-@quick
 class KilledFollowerTests(SmallBatchCase):
     members = 3
 
@@ -93,7 +93,6 @@ class KilledFollowerTests(SmallBatchCase):
             self.assertGreaterEqual(disk.recovered.hard_state.commit, committed - 1)
 
 
-@quick
 class ExplicitIntervalTests(SmallBatchCase):
     flags = ("--backend-batch-interval=100ms",)
 
@@ -101,10 +100,12 @@ class ExplicitIntervalTests(SmallBatchCase):
         self.assertGreater(self.count_commits_in_four_seconds_of_puts(), 35)
 
 
+@extended
 class NearlyFullTests(ExplicitIntervalTests):
     flags = ("--quota-backend-bytes=30000000",)
 
 
+@extended
 class TinyQuotaAndRequestLimitTests(ExplicitIntervalTests):
     """No single request can fill this store, but a small batch can."""
 

@@ -5,6 +5,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import SnapshotImageError, StoreDamagedError
@@ -71,6 +72,7 @@ class RecordStreamTests(SynchronousTestCase):
             self.assertRaises(SnapshotImageError, load, [damaged], backend=backend)
             self.assertNotIn(META, content(backend))
 
+    @extended
     def test_any_changed_byte_is_rejected(self):
         data = b"".join(stream_of(random_store(Random(1), 3)))
         for offset in range(len(data)):

@@ -4,6 +4,7 @@ from twisted.logger import formatEvent
 
 from tests.logs import captured_logs
 from tests.service.support import ServiceCase
+from tests.tiers import extended
 from twistedetcd.api.metrics import Metrics
 
 READY_LINES = ("published local member", "enabled capabilities for version", "ready to serve client requests")
@@ -21,6 +22,7 @@ class ReportingTests(ServiceCase):
             log = "\n".join(map(formatEvent, events))
             self.assertEqual([1, 1, 1], [log.count(line) for line in READY_LINES])
 
+    @extended
     async def test_metrics_show_defragmentation_in_flight_and_count_it_afterwards(self):
         member = (await self.started()).member
         metrics = Metrics(member)

@@ -97,6 +97,7 @@ class UserTests(SynchronousTestCase):
             cluster.result(cluster.client("ann", "p").range(*prefix(b"a")))
 
 
+@extended
 class FixtureTests(SynchronousTestCase):
     """The ``etcd_cluster`` pytest fixture."""
 

@@ -7,6 +7,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.clock import MachineClock, SimulatedClock
 from twistedetcd.testing.network import LANE_IN_FLIGHT_PACKETS_MAX, LinkFaults, SimulatedNetwork, SiteLink
@@ -229,6 +230,7 @@ class FaultTests(SynchronousTestCase):
         self.clock.advance(1.0)
         self.assertEqual(5, len(self.arrived()))
 
+    @extended
     def test_paused_member_receives_buffered_messages_on_resume(self) -> None:
         clock = MachineClock(self.clock)
         self.network.detach(TWO, self.transports[TWO])

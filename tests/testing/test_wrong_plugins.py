@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 import twisted.plugins
 from tests.examples import install_plugins
 from tests.peers import test_transport
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.testing.applier import ApplierKit
 from twistedetcd.testing.backend import BackendKit
@@ -43,6 +43,7 @@ class QuickSuiteTests(WrongPluginCase):
     def test_wal_suite_fails_a_wal_that_keeps_replaced_entries(self):
         self.assert_fails(WALKit, "lower_index_replaces", factory=select_plugin("--wal", "keeps-suffix")[0])
 
+    @extended
     def test_transport_suite_fails_wrong_transports(self):
         class Suite(test_transport.PeerTransportTests):
             def make(self, member):

@@ -389,6 +389,7 @@ class RotationTests(WALTestCase):
         wal.close()
         return used
 
+    @extended
     def test_millisecond_fsyncs_stay_off_the_reactor_until_the_disk_is_consistently_fast(self) -> None:
         """This is typical of a network volume.  Idle periods do not reset the choice."""
         slow, quick, count = (100.0, 0.001), (0.0, 0.0002), NET_SLOW_FSYNC_COUNT_MAX
@@ -396,6 +397,7 @@ class RotationTests(WALTestCase):
         self.assertEqual({True}, set(used[count : 3 * count]))
         self.assertFalse(used[-1])
 
+    @extended
     def test_occasional_slow_fsyncs_do_not_move_syncing_to_a_thread(self) -> None:
         self.assertNotIn(True, self.saves_in_thread(*[(0.0, 0.0002), (0.0, 0.0002), (0.0, 0.004)] * 30))
 

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.errors import DataDamagedError, WALCorruptError
 from twistedetcd.pb import record_pb2
 from twistedetcd.wal.record import (
@@ -39,6 +40,7 @@ class FrameTests(SynchronousTestCase):
         self.assertEqual(bytes.fromhex("0e00000000000082 08011099b5e4d0031a0408effd02 0000"), frame)
         self.assertEqual(0x3A191A99, crc)
 
+    @extended
     @given(st.integers(0, 2**32 - 1), st.lists(st.binary(max_size=700), max_size=6))
     @settings(max_examples=60, deadline=None)
     def test_records_are_protobuf_in_frames_aligned_to_eight_bytes(
@@ -54,6 +56,7 @@ class FrameTests(SynchronousTestCase):
             frames = frames[8 + length + -length % 8 :]
         self.assertEqual((b"", end), (frames, crc))
 
+    @extended
     @given(st.integers(0, 2**32 - 1), st.lists(st.binary(max_size=700), max_size=6))
     @settings(max_examples=60, deadline=None)
     def test_scanner_decodes_encoded_records_up_to_zeros_or_end_of_file(
@@ -117,6 +120,7 @@ class DamageTests(SynchronousTestCase):
         with self.assertRaisesRegex(WALCorruptError, "file is corrupt at offset"):
             scan(self.data[:-9], last=False)
 
+    @extended
     def test_flipped_byte_is_never_mistaken_for_a_torn_write(self) -> None:
         frame = self.frames[self.damaged_index]
         padding = -int.from_bytes(frame[:7], "little") % 8

@@ -127,6 +127,7 @@ class LargeReadTests(GatewayCase):
         self.addCleanup(protocol.connectionLost)
         return protocol, transport
 
+    @extended
     def test_reads_beyond_the_limit_wait_and_then_get_their_whole_response(self):
         value = b64encode(bytes(self.VALUE_BYTES))
         for body in (b'{"key":"YQ=="}', b'{"key":"YQ==","range_end":"Yg=="}'):

@@ -32,6 +32,7 @@ def random_value(random: Random, depth: int) -> Any:
     return members if random.random() < 0.5 else dict(zip('a}"', members, strict=False))
 
 
+@extended
 class ParserTests(SynchronousTestCase):
     @extended
     def test_sliced_parser_accepts_and_rejects_what_the_standard_parser_does(self) -> None:

@@ -11,6 +11,7 @@ from zope.interface.verify import verifyObject
 
 from tests.api.calls import APICase, FakeStream
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
 from twistedetcd.api.interceptors.rate_limit import UserLimits
 from twistedetcd.api.methods import methods
@@ -152,6 +153,7 @@ class AuditTests(InterceptorCase):
         self.refused(KV + "Put", b"\xff")
         self.assertEqual("INTERNAL", self.last_record()["result"])
 
+    @extended
     def test_audit_line_names_users_but_never_passwords_or_tokens(self) -> None:
         auth = self.running.auth
         auth.add_user("root", b"", True)

@@ -10,6 +10,7 @@ from twisted.logger import formatEvent
 
 from tests.api.calls import APICase, FakeCall, FakeStream
 from tests.logs import captured_logs
+from tests.tiers import extended
 from twistedetcd.api.methods import methods
 from twistedetcd.api.security import passwords as passwords_module
 from twistedetcd.api.security.identity import Identity
@@ -164,6 +165,7 @@ class LoginTests(LoginCase):
         checked.callback(work())
         self.assertEqual(AUTH_FAILED, call.status)
 
+    @extended
     def test_logins_beyond_the_queue_limit_are_rejected_without_blocking_puts(self) -> None:
         waiting: list[Deferred[Any]] = []
         token = (b"token", self.log_in())

@@ -7,6 +7,7 @@ from typing import Any
 from tests.api.calls import APICase, FakeCall
 from tests.api.test_methods import DELETE, PUT, RANGE
 from tests.server.harness import HeldWAL, MemberHarness
+from tests.tiers import extended
 from twistedetcd.apply import ranges
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, StoppedError
@@ -278,6 +279,7 @@ class TimeSlicedReadTests(APICase):
         self.assertEqual((None, None), (waiting.replied, waiting.status))
         self.assertEqual(ranges_before, self.running.store.ranges)
 
+    @extended
     def test_time_slices_count_keys_scanned_rather_than_keys_returned(self) -> None:
         many = RangeRequest(key=b"k", range_end=b"l")
         before = self.running.store.revision
@@ -297,6 +299,7 @@ class TimeSlicedReadTests(APICase):
             _, turns = self.turns(RANGE, request)
             self.assertLess(self.KEYS // SLICE_KEYS, turns, fields)
 
+    @extended
     def test_sorting_is_time_sliced_and_keeps_key_order_for_ties(self) -> None:
         self.patch(ranges, "KEYS_PER_SORT_SLICE", 300)
         for number in range(0, self.KEYS, 7):

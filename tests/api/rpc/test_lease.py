@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.api.calls import APICase, FakeStream
+from tests.tiers import extended
 from twistedetcd.api.rpc import keepalive
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import (
@@ -226,6 +227,7 @@ class KeepAliveTests(LeaseCase):
             renewal.renewed(60)
         self.assertEqual([(3, 60), (4, 60), (5, 60)], self.ids_and_ttls(call))
 
+    @extended
     def test_burst_of_renewals_pauses_the_keepalive_stream_instead_of_ending_it(self) -> None:
         self.grant(7, 5)
         self.grant(-8)

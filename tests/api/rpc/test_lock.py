@@ -205,6 +205,7 @@ class CancelTests(LockCase):
         self.member.stop()
         self.assertEqual(STOPPED, waiting.status)
 
+    @extended
     def test_oldest_remaining_waiter_always_holds_the_lock(self) -> None:
         random = Random(66)
         self.grant(*range(1, 51))

@@ -8,6 +8,7 @@ from unittest import mock
 from twisted.internet.defer import Deferred, succeed
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase
+from tests.tiers import extended
 
 
 class LeaseTests(CtlCase):
@@ -94,6 +95,7 @@ class LockTests(CtlCase):
         self.assertRegex(key, "^m/[0-9a-f]+$")
         self.assertEqual(([2], ""), (revisions, self.run_ok("get m --prefix")))
 
+    @extended
     def test_lock_waits_for_the_holder_without_a_timeout(self) -> None:
         self.run_ok("put m/1 ''")
         self.process.seconds_max = 100.0

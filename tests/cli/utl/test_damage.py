@@ -10,6 +10,7 @@ from tests.backends.pages import LMDB_PAGE_BYTES
 from tests.cli.ctl import CtlCase
 from tests.cli.utl.support import UtlCase
 from tests.service.support import put
+from tests.tiers import extended
 from twistedetcd.backends import berkeleydb
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.schema import RECORD_CHECKSUM
@@ -58,6 +59,7 @@ class DamagedStoreTests(UtlCase):
         ):
             self.assertIn(message, self.run_expecting_error(*line), line)
 
+    @extended
     def test_every_command_reports_a_changed_value(self):
         self.flip_bit()
         self.assert_every_command_fails(f"{self.store} is damaged")
@@ -110,6 +112,7 @@ class DamagedStoreTests(UtlCase):
         self.assertEqual(10, len(new_cluster.run_ok("get '' --prefix --keys-only").split()))
         self.assertEqual("k8\nv28\n", new_cluster.run_ok("get k8"))
 
+    @extended
     def test_salvage_reads_berkeleydb(self):
         if berkeleydb.db is None:
             raise SkipTest("needs berkeleydb")
@@ -127,6 +130,7 @@ class DamagedStoreTests(UtlCase):
                 "cannot salvage", self.run_expecting_error("dump", self.directory, "k9", "--salvage")
             )
 
+    @extended
     @inlineCallbacks
     def test_salvage_loses_only_the_records_of_a_zeroed_page(self):
         etcd = yield self.started()
@@ -142,6 +146,7 @@ class DamagedStoreTests(UtlCase):
         lost = intact - set(self.salvage(self.directory).splitlines())
         self.assertEqual(content[start : start + LMDB_PAGE_BYTES].count(b"large"), len(lost))
 
+    @extended
     @inlineCallbacks
     def test_online_defragmentation_does_not_hide_damage(self):
         etcd = yield self.started()
@@ -161,6 +166,7 @@ class DamagedStoreTests(UtlCase):
         snapshot.close()
         yield self.assertFailure(stopped, DataDamagedError)
 
+    @extended
     @inlineCallbacks
     def test_restored_copy_of_an_intact_store_starts(self):
         copy, target = shutil.copy(self.store, f"{self.directory}.db"), f"{self.directory}.restored"

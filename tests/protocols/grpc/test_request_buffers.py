@@ -193,6 +193,7 @@ class SmallBudgetTests(CrowdCase):
         self.run_for(3)
         self.assertEqual(REQUEST_WINDOW_BYTES, self.crowd.initial_window)
 
+    @extended
     def test_senders_whose_window_has_become_negative_survive_a_pause_of_the_network(self):
         self.crowd.interleaves = False
         callers = [self.crowd.call(MIB) for _ in range(60)]

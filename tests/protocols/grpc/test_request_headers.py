@@ -16,6 +16,7 @@ from tests.protocols.client import (
     request,
 )
 from tests.protocols.grpc.grpccase import ECHO, REFUSE, WAIT, Case, gzipped
+from tests.tiers import extended
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.metadata import STATUS_TEXT_BYTES_MAX, percent_encode
 from twistedetcd.protocols.grpc.server import Request
@@ -145,6 +146,7 @@ class MessageTextTests(SynchronousTestCase):
         ):
             self.assertEqual(encoded, percent_encode(text))
 
+    @extended
     @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=1000))
     @settings(max_examples=100, deadline=None)
     def test_percent_encoding_round_trips_up_to_the_length_limit(self, text: str) -> None:

@@ -216,6 +216,7 @@ class LargeHandshakeTests(ChainCase):
         )
         self.assertIn("too many names", self.connect(case, skip_verify=True))
 
+    @extended
     def test_names_of_the_cas_may_exceed_what_a_handshake_holds(self):
         for size in (33_000, 64_400, 65_450, 70_000):
             case = BASE.changed("long", "root", attributes=((ORGANIZATION, UTF8, b"x" * size),))

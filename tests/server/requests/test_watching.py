@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.watch_harness import Receiver
 from tests.server.harness import MemberHarness
+from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
@@ -36,6 +37,7 @@ class WatchedMemberTests(SynchronousTestCase):
         self.assertEqual([True] * 3, self.running.done(*clients))
         self.assertEqual([(revision, before + 3) for revision in (2, 3, 4)], seen)
 
+    @extended
     def test_events_of_a_slow_delete_arrive_together_and_in_order(self) -> None:
         for start in range(0, KEYS, 100):
             puts = [PutRequest(key=b"k%05d" % number) for number in range(start, min(start + 100, KEYS))]

@@ -15,6 +15,7 @@ from tests.testing.checks.mutations import (
     replace_record,
     world,
 )
+from tests.tiers import extended
 from twistedetcd.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 from twistedetcd.testing.checks import History, Rule, Watch, check
 from twistedetcd.testing.checks.history import is_progress_notification
@@ -97,6 +98,7 @@ class WatchTests(MutationCase):
 
         self.assertCaught(Rule.RELIABLE, mutate)
 
+    @extended
     def test_duplicated_watch_response_is_detected(self) -> None:
 
         def at_once(case: Case) -> Case | None:

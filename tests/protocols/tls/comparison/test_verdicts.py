@@ -97,6 +97,7 @@ class VerdictTests(SynchronousTestCase):
         titles = [title for title in all_cases() if "twin" not in title]
         self.assertEqual([], self.disagreements(titles if LONG else titles[::7], "C"))
 
+    @extended
     def test_comparison_notices_a_missing_check(self):
         for check, title in {
             "find_violation": "extended usage: server @ middle + waiver",
