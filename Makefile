@@ -63,8 +63,8 @@ help:
 	@echo "  make clean                          remove what builds and tests leave; keep .venv and all data directories"
 	@echo
 	@echo "More tests:"
-	@echo "  make test-extended                  run the tests that need other programs, earlier releases or many seeds"
-	@echo "  make test-all                       run both"
+	@echo "  make test-extended                  run the slower tests, and those that need other programs or earlier releases"
+	@echo "  make test-all [T=tests.raft]        run both"
 	@echo "  make test-long                      run both with more rounds, and the long tests"
 	@echo "  make test-deploy                    test the manual under systemd, Docker and a kubelet; needs root"
 	@echo "  make test-platforms [ARGS=python3.15]  run make run and make test on other Pythons, systems and processors"

@@ -28,11 +28,18 @@ class Tier:
 
 
 quick = Tier("quick", "make test")
-"""Needs only the ``dev`` extra: no other program, no git history, and nothing beside the checkout."""
+"""
+Needs only the ``dev`` extra: no other program, no git history, and nothing beside the checkout.
+
+So that ``make test`` takes under two minutes on two cores, a quick test uses at most about 0.1 s of CPU
+time.  The exceptions are the three real members, the conformance suites, a sample of each simulation, and
+tests of what differs between platforms, because ``make test-platforms`` runs only this tier.
+No quick test uses Hypothesis, whose first use costs each worker several seconds.
+"""
 extended = Tier("extended", "make test-extended")
-"""Needs more than that, or many seeds or cases."""
+"""Needs more than the ``dev`` extra, or more CPU time than a quick test may use."""
 long = Tier("long", "make test-long")
-"""Does not fit into the time of ``.ci/run``.  Mark these with `if_long`, so that every runner omits them."""
+"""Takes more than about ten seconds.  Mark these with `if_long`, so that every runner omits them."""
 deploy = Tier("deploy", "make test-deploy")
 """Starts systemd, Docker or a kubelet."""
 
