@@ -55,7 +55,7 @@ class MemoryView:
         while True:
             chunk = self._read_next_pairs(bucket, start, end, exclude_start)
             yield from ((key, value) for key, value in chunk if value is not None)
-            if len(chunk) < _PAIRS_PER_CHUNK:
+            if len(chunk) < _PAIRS_PER_CHUNK:  # The tree had no more, since old values only add to a chunk.
                 return
             start, exclude_start = chunk[-1][0], True
 

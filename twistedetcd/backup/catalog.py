@@ -235,6 +235,7 @@ class Timeline:
 
     @contextmanager
     def _naming_errors(self, name: str) -> Iterator[None]:
+        """Turn an `OSError` into a `BackupError` that names the file."""
         try:
             yield
         except FileNotFoundError as error:

@@ -77,9 +77,11 @@ def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
     groups: list[list[_Candidate]] = []
     for coverage in sorted(coverages, key=_completeness, reverse=True):
         candidate = _Candidate(coverage, _equivalent_ids(coverage, coverages))
-        if (group := next(filter(candidate.belongs_to, groups), None)) is None:
-            groups.append(group := [])
-        group.append(candidate)
+        group = next(filter(candidate.belongs_to, groups), None)
+        if group is None:
+            groups.append([candidate])
+        else:
+            group.append(candidate)
     return [
         BackupHistory(
             [one.coverage for one in group], [record for one in group for record in one.coverage.records]

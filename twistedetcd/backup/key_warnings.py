@@ -69,4 +69,4 @@ class KeyWarnings:
                     "Restart it with that key in --backup-key-file."
                 )
                 yield MemberWarning(WarningKind.BACKUP, message, "peer_key")
-                return
+                return  # Only the first such peer is named.

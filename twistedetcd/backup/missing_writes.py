@@ -31,8 +31,8 @@ class MissingWritesCheck:
         node = self._member.node
         is_own_term = node.is_leader and entry.term == node.raft.term
         is_membership_change = bool(entry.type)
-        leads_alone = is_own_term and not is_membership_change and node.raft.is_sole_voter
-        if self._start_revision is None and leads_alone:
+        is_leading_as_sole_voter = is_own_term and not is_membership_change and node.raft.is_sole_voter
+        if self._start_revision is None and is_leading_as_sole_voter:
             self._start_revision = self._member.store.revision
 
     def compare(self, timelines: Sequence[Timeline]) -> None:

@@ -353,6 +353,7 @@ def _raise_unreachable(timeline: Timeline, earlier: Sequence[SnapshotFile]) -> N
 
 
 def _describe_nearest_points(coverage: Coverage, point: RestorePoint) -> str:
+    """Suggest other values of ``--to``: times if a time was requested and any is known, or else revisions."""
     ranges = coverage.ranges
     times = [interval for one in ranges for interval in one.times]
     if point.time_ms is not None and times:

@@ -156,7 +156,8 @@ class Rehearsal:
         """Rehearse, and return whether the listing succeeded.  The member's timeline must be in it."""
         config, environment, local = self._config, self._environment, self._namer.history
         now = self._member.clock.seconds
-        self._first_run_at, self._has_assumed_snapshot = min(self._first_run_at, now()), False
+        self._first_run_at = min(self._first_run_at, now())
+        self._has_assumed_snapshot = False
         may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot
         findings: dict[str, str] = {}
         try:

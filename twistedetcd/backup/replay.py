@@ -87,6 +87,7 @@ class Replay:
             self._run_to_goal(backend, lambda _: None)
 
     def _run_to_goal(self, backend: IBackend, progress: Callable[[float], None]) -> None:
+        """Apply the segments between the current index and the goal, and commit the result."""
         files = self._timeline.segments_after(self._start_snapshot)
         files = [
             one for one in files if self.index < one.last_index and one.first_index <= self._goal.last_index
@@ -102,7 +103,7 @@ class Replay:
                     raise BackupError(f"the archive has a gap after log entry {self.index}")
             except BackupError as error:
                 raise BackupError(f"{error}; {self._describe_nearest_revisions()}") from error
-            if self._state_machine is not None:
+            if self._state_machine is not None:  # There is none if the snapshot was at the goal already.
                 self._state_machine.flush()
                 self._state_machine = None
 

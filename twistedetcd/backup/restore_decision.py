@@ -214,6 +214,7 @@ class Situation:
     def later_restores(self) -> dict[HistoryRecord, Continuation]:
         """The records that replace the local history, each with whether that has continued since."""
         assert self.local is not None, "the directory has data"
+        # After a rollback of all members, several histories have the local ID.  They count as one here.
         own = [one for one in self.target.histories if self.local.id in one.ids]
         end_ms = max((one.end_ms for one in own), default=0)
         counts = {name: count for one in own for name, count in one.upload_counts.items()}

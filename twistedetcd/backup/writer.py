@@ -449,6 +449,7 @@ class TimelineWriter:
         expired = list(_find_expired_timelines(timelines, directory, is_removed, now_ms))
         if not expired:
             return []
+        # They may be the only usable backup, so first read the files that are to take their place.
         [own_timeline] = (one for one in timelines if one.directory == directory)
         try:
             _check_restorable(own_timeline, max(one.last_index for one in expired), verified)
@@ -473,6 +474,9 @@ class TimelineWriter:
         return True
 
     def _delete_files(self, timeline: Timeline, names: Iterable[str]) -> None:
+        """
+        Delete, in order, those of the files that the listing had.  Abandoned work stops at the next one.
+        """
         for name in names:
             if self.is_closed:
                 raise StoppedError

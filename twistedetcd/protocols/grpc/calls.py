@@ -317,6 +317,7 @@ class Call(Stream):
         length = len(message)
         if length < SMALL_MESSAGE_BYTES_MAX and not self._is_response_compressed:
             return self.send_prefixed(_MESSAGE_PREFIXES_BY_LENGTH[length] + message)
+        # Only the size can fail a message here.  A stream's sender limits its backlog by the result.
         if length > SENT_MESSAGE_BYTES_MAX and (problem := self._find_response_size_error(length)):
             self.break_off(Code.RESOURCE_EXHAUSTED, problem)
             return 0
