@@ -116,7 +116,7 @@ class Timeline:
         return timeline
 
     def list_again(self) -> Timeline:
-        """Return the timeline as the target has it now."""
+        """List the timeline's directory again.  If the timeline is gone, return one without files."""
         found = find_timelines(self._backup_target, self.directory)
         same = (one for one in found if (one.directory, one.id) == (self.directory, self.id))
         return next(same, Timeline(self._backup_target, self.directory, ()))
@@ -136,6 +136,8 @@ class Timeline:
 
     def is_linked_to_end(self, snapshot: SnapshotFile) -> bool:
         """Return whether a replay from a snapshot reaches the last segment."""
+        # Both checks are needed.  A lost segment without entries breaks the chain but skips no index, and
+        # entries that the member dropped leave a gap in an unbroken chain.
         is_in_last_chain = self._chain_by_snapshot[snapshot][-1:] == self.segments[-1:]
         return is_in_last_chain and self.last_reachable_index(snapshot) == self.last_index
 
@@ -154,6 +156,7 @@ class Timeline:
     def check_no_lost_segment(self, snapshot: SnapshotFile) -> None:
         """Raise `BackupError` if the replay from a snapshot ends because a file was lost."""
         chain, index = self._chain_by_snapshot[snapshot], self.last_reachable_index(snapshot)
+        # Names in format 1 do not show a loss, so files must be read.  An empty chain is of format 1 too.
         if not chain or chain[-1].is_format_1:
             self._check_no_lost_format_1_segment(chain, index)
         # A chain ends before the end of the path only where a segment is missing.
@@ -179,7 +182,8 @@ class Timeline:
             name = b"".join(self._read_file(FORMAT_1_POINTER_FILE)).decode(errors="replace").strip()
         for file in parse_segment_names([name]):
             if file.last_index > index:
-                self.read_segment(file)  # succeeds if a running member wrote it after the listing
+                # This raises the error, unless a running member wrote the file after the listing.
+                self.read_segment(file)
 
     def read_entries(self, after_index: int, last_index: int) -> Iterator[tuple[Entry, int]]:
         """Yield the archived entries in a range of indexes, each with the time at which it was learned."""
@@ -206,7 +210,11 @@ class Timeline:
         return segment
 
     def read_snapshot(self, file: SnapshotFile, check: bool = True) -> Iterator[bytes]:
-        """Yield a snapshot; raise `BackupError` if it is missing, unreadable or, at its end, damaged."""
+        """
+        Yield a snapshot's content, or raise `BackupError` if it is missing, unreadable or damaged.
+
+        Damage shows only after the last chunk, when the checksum is compared.  ``check=False`` skips that.
+        """
         expected, digest = b"".join(self._read_file(file.name + CHECKSUM_SUFFIX)), sha256()
         for chunk in self._read_file(file.name):
             digest.update(chunk)
@@ -247,7 +255,11 @@ class Timeline:
 def _find_chains_of_snapshots(
     path: Sequence[SegmentFile], file_names: set[str]
 ) -> dict[SnapshotFile, list[SegmentFile]]:
-    """Return each verified snapshot that a path links, with the unbroken chain that has its link."""
+    """
+    Map each verified snapshot of a path to the unbroken chain of segments that contains its link.
+
+    A link is the segment without entries whose ``snapshot_digest`` attaches the snapshot to the path.
+    """
     chains = _split_at_missing_segments(path)
     chain_by_digest = {file.snapshot_digest: chain for chain in chains for file in chain}
     chain_by_digest[""] = chains[0]  # for the snapshots of format 1
@@ -259,7 +271,12 @@ def _find_chains_of_snapshots(
 
 
 def _path_to(segments: Sequence[SegmentFile], last: SegmentFile | None) -> list[SegmentFile]:
-    """Return a segment and its predecessors, oldest first.  Past a missing one, continue with the newest."""
+    """
+    Return the segment ``last`` (by default the newest) and its predecessors, oldest first.
+
+    Where a predecessor is missing, the path continues with the segment that has the next lower sequence
+    number.
+    """
     linked = [file for file in segments if not file.is_format_1]
     by_digest = {file.digest: file for file in linked}
     path: list[SegmentFile] = []
@@ -291,9 +308,10 @@ def _split_at_missing_segments(path: Sequence[SegmentFile]) -> list[list[Segment
 
 def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = False) -> list[Timeline]:
     """
-    Return the timelines below a directory by their newest snapshot, first those without a verified one.
+    Return the timelines below a directory, sorted by the time of their newest snapshot, oldest first.
 
-    One that has only `Timeline.unlinked_snapshots` is left out, unless ``is_unlinked_kept``.
+    Timelines without a verified snapshot come before all others.  One that has no segments, but only
+    `Timeline.unlinked_snapshots`, is left out unless ``is_unlinked_kept``.
     """
     names_by_directory = defaultdict(list)
     for path in target.names(below):
@@ -303,7 +321,7 @@ def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = Fal
     for directory, names in sorted(names_by_directory.items()):
         timeline = Timeline(target, directory, names)
         if _skips_a_sequence_number(timeline.segments):
-            # A listing that runs beside an upload can have a segment without its predecessor.
+            # A listing that runs during uploads can miss a segment and show its successor, so list again.
             timeline = Timeline(target, directory, target.names(directory))
         if timeline.snapshots or timeline.segments or (is_unlinked_kept and timeline.unlinked_snapshots):
             timelines += [timeline, *_other_writers_branches(target, timeline)]
@@ -317,7 +335,12 @@ def _skips_a_sequence_number(path: Sequence[SegmentFile]) -> bool:
 
 
 def _mark_copies(timelines: Sequence[Timeline]) -> None:
-    """Set `Timeline.is_copy`.  The original is the one nearest to the root, and among those the longest."""
+    """
+    Set `Timeline.is_copy`, which marks an operator's copies inside the target.
+
+    Of the timelines with one ID, the original is the nearest to the root, and among those the longest.  A
+    timeline in a deeper directory than others of its cluster is a copy too, even if its original is gone.
+    """
     directory_by_id: dict[str, str] = {}
     depth_by_cluster: dict[str, int] = {}
     for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):

@@ -28,14 +28,17 @@ class QuorumConfirmation:
     async def confirm(self) -> None:
         """Wait until a quorum has confirmed that the member is up to date, or raise `EtcdError`."""
         member, tracker = self._member, self._tracker
+        # The samples are fetched at most once; None means not yet.
         samples: Sequence[RevisionSample] | None = None
-        for _ in range(3):  # The first read may be slow because it waits for a leader, or for catching up.
+        # One read may be too slow to count, because it waits for a leader or for this member to catch up.
+        # Another may be spent on fetching the samples.
+        for _ in range(3):
             sent_at = tracker.read_clocks()
             await member.reads.wait_for_read_index(for_learners=True)
             if samples is None and tracker.has_undated_changes:
                 # The leader's samples can date those changes.  The next read, not this one, opens the span.
                 samples = await self._fetch_leader_samples()
-                # After --force-new-cluster, the index can have revisions that were discarded.
+                # After --force-new-cluster, the samples can have revisions that were discarded.
                 samples = [one for one in samples if one.revision <= member.store.revision]
             elif tracker.confirm(sent_at, samples or ()):
                 self._dated_revision = member.store.revision

@@ -107,7 +107,8 @@ class Coverage:
         for span in self._read_time_spans():
             previous = periods[-1] if periods else None
             if previous and span.start_ms < previous.end_ms:
-                # The clock was set back, so what looked like a long wait may have been a step forward.
+                # The clock was set back.  If it had jumped forward before, the jump looked like a long time
+                # between two spans.  So drop the inferred periods that reach the time that it shows now.
                 periods = [one for one in periods if one.end_ms < span.start_ms or one not in inferred]
             elif previous and previous.end_index <= span.start_index:
                 between = list(self._periods_between(previous, span))
@@ -121,7 +122,11 @@ class Coverage:
 
     @property
     def end_ms(self) -> int:
-        """The last time at which the backup was known to be complete, or 0."""
+        """
+        The last time at which the backup was known to be complete; 0 if it can restore nothing.
+
+        That is the end of the last period that a replay can reach, or else the time of the newest snapshot.
+        """
         if not self.ranges:
             return 0
         newest = self.ranges[-1]
@@ -160,7 +165,8 @@ class Coverage:
         for file in reversed(self.timeline.segments_after(snapshot)):
             if not file.is_format_1:
                 return file.last_index, file.revision
-            if (segment := self._read_usable_segment(file)) is not None:  # Its name has no revision.
+            # In format 1, the revision is only inside the file.  If that is unusable, try the one before.
+            if (segment := self._read_usable_segment(file)) is not None:
                 return file.last_index, segment.revision
         return snapshot.last_index, snapshot.revision
 
@@ -196,7 +202,12 @@ class Coverage:
                 yield from segment.time_spans
 
     def _periods_between(self, previous: DatedPeriod, span: TimeSpan) -> Iterator[DatedPeriod]:
-        """Yield what is known about a time in which the member was down, cut off or lagging."""
+        """
+        Yield the periods between two spans, while the member was down, cut off or lagging.
+
+        If no entry changed the state meanwhile, the earlier state held throughout.  Otherwise only the
+        leader's samples can tell when it changed.
+        """
         start_ms, end_ms, index = previous.end_ms + 1, span.start_ms - 1, previous.end_index
         if start_ms > end_ms:
             return
@@ -209,13 +220,24 @@ class Coverage:
     def _periods_from_leader_samples(
         self, span: TimeSpan, index: int, start_ms: int, end_ms: int
     ) -> Iterator[DatedPeriod]:
-        """Yield a period for each sample that shows the state after ``index``, between the two times."""
+        """
+        Yield a period for each of the leader's samples that identifies the state between two spans.
+
+        Args:
+            span: The later span, which has the samples.
+            index: The last entry of the earlier span.
+            start_ms: The first millisecond between the spans.
+            end_ms: The last one.
+        """
+        # A sample below the revision that the member already had is from before its outage, and is ignored.
         known_revision = max(
             (one.revision for one in self.timeline.segments if one.last_index <= index), default=0
         )
         samples, have_only_keys_changed = span.leader_samples, span.non_key_change_index <= index
         for at, sample in enumerate(samples):
-            # If leases or users changed too, a revision identifies the state only when it has just appeared.
+            # Changes to leases or users take no revision.  If there were any, a revision identifies the state
+            # only just after it appeared, which was after the previous sample was last seen.  The first
+            # sample has no such bound.
             if have_only_keys_changed:
                 valid_from_ms = sample.last_seen_ms
             elif at > 0:
@@ -239,6 +261,7 @@ class Coverage:
                 yield period.start_ms, period.end_ms
             elif not period.revision:
                 # The range begins within this period, at the time when the member learned of its first entry.
+                # A period with a revision cannot be split like this: its one state may precede the range.
                 try:
                     for _, time_ms in self.timeline.read_entries(first_index - 1, first_index):
                         yield max(time_ms, period.start_ms), period.end_ms

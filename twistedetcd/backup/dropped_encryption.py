@@ -43,7 +43,11 @@ def choose_earlier_key(timelines: Sequence[EarlierTimeline]) -> str:
 
 
 def find_earlier_key(config: Config, target: Target, history: History) -> str:
-    """List the target for `choose_earlier_key`.  This blocks."""
+    """
+    Return the ID of the key that the cluster used before ``history`` began; empty if none.  This blocks.
+
+    `choose_earlier_key` decides among the timelines whose newest record names another history.
+    """
     timelines, earlier = find_timelines(target), []
     if not any(one.key_id for one in timelines):
         return ""

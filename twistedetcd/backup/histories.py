@@ -73,7 +73,11 @@ def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHi
 
 
 def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
-    """Group timelines.  They stay apart if they differ, or if nothing shows that they belong together."""
+    """
+    Group timelines by history.
+
+    Two timelines stay apart if they contradict each other, or if nothing shows that they belong together.
+    """
     groups: list[list[_Candidate]] = []
     for coverage in sorted(coverages, key=_completeness, reverse=True):
         candidate = _Candidate(coverage, _equivalent_ids(coverage, coverages))
@@ -138,20 +142,26 @@ class _Candidate:
         if request is None:
             return None
         longer_request, _ = longer._newest_request
+        # Unless both end with the same request, look at what the longer timeline has at that index.
         if request != longer_request:
             try:
                 found = list(longer.timeline.read_entries(request.log_index - 1, request.log_index))
             except BackupError:
                 return None  # A damaged file proves nothing, and ``backup verify`` reports it.
             if not found:
-                return None
+                return None  # The longer timeline has not archived that index, or no longer keeps it.
             if request != last_request_fingerprint([entry for entry, _ in found]):
                 return False
-        # If a later request may be hidden, the timelines may have parted after this one.
+        # If this timeline has a gap after the request, the two may have diverged in that gap.
         return True if is_last else None
 
     def _contradicts(self, longer: _Candidate) -> bool:
-        """Return whether one of two timelines has a later revision or confirmed time at a lower index."""
+        """
+        Return whether revisions or times show that this timeline and a longer one are different histories.
+
+        Within one history, both grow with the log index.  So a later revision, or a later confirmed time, at
+        a lower index is a contradiction.
+        """
         has_later_revision = self.timeline.highest_revision > longer.timeline.highest_revision
         # A timeline without records may be in format 1, whose segments have no revision in their names.
         if has_later_revision and longer.coverage.records:
@@ -173,6 +183,7 @@ class _Candidate:
         if not self.coverage.periods:
             return False
         last = self.coverage.periods[-1]
+        # A last activity of 0 is unknown, and proves nothing.
         is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
         return last.is_confirmed and is_later and last.end_index < longer.timeline.last_index
 
@@ -181,6 +192,7 @@ class _Candidate:
         if not other.coverage.periods:
             return False
         first = other.coverage.periods[0]
+        # Even a confirmed member may lag by `STALENESS_MS_MAX`, so only a lead before that counts.
         return first.is_confirmed and self._had_passed(first.start_index, first.start_ms - STALENESS_MS_MAX)
 
     def _had_passed(self, index: int, time_ms: int) -> bool:
@@ -191,7 +203,12 @@ class _Candidate:
 
     @cached_property
     def _newest_request(self) -> tuple[RequestFingerprint | None, bool]:
-        """The newest archived request, and whether no snapshot or gap can hide a later one."""
+        """
+        The newest archived request, and whether it is certainly the timeline's last.
+
+        It is not certain if entries after it are missing from the segments, as when only a snapshot has them.
+        The request is ``None`` if there is none, or if an unreadable segment ends the search.
+        """
         unsearched_index, is_last = self.timeline.last_index, True
         for file in reversed(self.timeline.segments):
             if file.snapshot_digest:

@@ -51,7 +51,8 @@ class RetryingJob:
         """Begin a run, unless one is in progress or the backoff has not ended."""
         if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
             self._start_time = self._monotonic_clock()
-            self.current_run = run = Deferred[None]()  # first, because the work may call this again
+            # The run is recorded before the work begins, because the work may call `start` again.
+            self.current_run = run = Deferred[None]()
             run.addCallback(lambda _: Deferred.fromCoroutine(self._coroutine_function()))
             run.addBoth(self._on_finished).callback(None)
 

@@ -52,7 +52,12 @@ class KeyWarnings:
         return succeed(b"")
 
     def warnings(self, reminder_seconds: float) -> Iterator[MemberWarning]:
-        """Yield the warnings.  Dropping a key may be intended, so that ends after ``reminder_seconds``."""
+        """
+        Yield a warning if this member lacks the key of its own last run, and one if it lacks a peer's.
+
+        The operator may have dropped the old key on purpose, so the first warning ends ``reminder_seconds``
+        after the start.
+        """
         now = self._member.clock.seconds()
         problem = "lacks that key" if self._key_ids else "has no key, and uploads its backup unencrypted"
         lacks_previous_key = self._previous_key_id and self._previous_key_id not in self._key_ids

@@ -50,10 +50,16 @@ def list_chain(target: Target, end: ChainEnd) -> ChainStatus:
 
 
 def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id: str) -> TargetListing:
-    """List the target once, for both the rehearsal and the check of the member's chain."""
+    """
+    List the target once, for both the rehearsal and the check of the member's chain.
+
+    The result also counts, for each member, the segments that it has uploaded to the history ``history_id``,
+    summed over its timelines.  The rehearsal uses this to find seeds whose uploads do not arrive.
+    """
     timelines = find_timelines(target, is_unlinked_kept=True)
     facts = survey_timelines(config, target, timelines).facts
-    # Several histories have the caller's ID after a rollback of all members.
+    # Each item maps timeline IDs to their numbers of segments.  There is usually one, but several histories
+    # have the caller's ID after a rollback of all members.
     counts = [one.upload_counts for one in facts.histories if history_id in one.ids]
     uploads = Counter[str]()
     for timeline in timelines:
@@ -62,7 +68,12 @@ def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id:
 
 
 def _chain_status(target: Target, end: ChainEnd, timelines: Sequence[Timeline]) -> ChainStatus:
-    """Check the path to ``end``, and not the timeline's newest one: uploads continue during a listing."""
+    """
+    Return whether a listing has the snapshot of ``end``, the segments from there to ``end``, and a record.
+
+    The check stops at ``end``, and not at the newest listed segment, because uploads continue during a
+    listing.
+    """
     names = next((one.file_names for one in timelines if one.directory == end.directory), ())
     timeline, snapshot = Timeline(target, end.directory, names, end.last_segment), end.snapshot
     if snapshot is None or snapshot not in timeline.present_snapshots:

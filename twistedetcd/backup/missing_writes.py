@@ -27,7 +27,12 @@ class MissingWritesCheck:
         member.apply_loop.on_raft_entry.append(self._record_start_revision)
 
     def _record_start_revision(self, entry: Entry) -> None:
-        # Clients may write past the backup's revision while the target is being listed.
+        """
+        Note the revision when a sole voter applies the empty entry that begins its first term as leader.
+
+        That entry follows all recovered entries and precedes any new write.  The current revision would not
+        do for `compare`, because clients may write past the backup's revision while the target is listed.
+        """
         node = self._member.node
         is_own_term = node.is_leader and entry.term == node.raft.term
         is_membership_change = bool(entry.type)
@@ -57,7 +62,8 @@ class MissingWritesCheck:
     def _find_lost_writes(self, latest_first: Sequence[Timeline]) -> None:
         """Prepare the warning if this cluster's backup is past the revision at which the member started."""
         member, start = self._member, self._start_revision
-        # Another cluster may share the target, and the current peers have joined since the start.
+        # Skip the timelines of other clusters, which may share the target.  Skip those of the current peers
+        # too: this member started as the only voter, so their revisions may come from its own new writes.
         peer_ids = {f"{one:x}" for one in member.clustering.peer_ids()}
         own = (one for one in latest_first if one.cluster_id == f"{member.cluster_id:x}")
         earlier = next((one for one in own if one.member_id not in peer_ids), None)

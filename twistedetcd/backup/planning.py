@@ -82,11 +82,13 @@ def plan_restores(
             options.append(_Option(coverage, plan_restore(coverage, point, warnings.append), warnings))
         except BackupError as error:
             errors.append((coverage, str(error)))
+    # An option is exact unless the history may have later changes that belong to the point too.
     exact = [one for one in options if not _lacks_changes(history, one.plan)]
-    # A member's own clock dates a state more accurately than the leader's samples.
+    # Prefer fewer warnings, then a member's own clock, which is more accurate than the leader's samples.
     exact.sort(key=lambda one: (len(one.warnings), one.is_dated_by_leader))
     if not exact:
         _require_keys(history, options, [text for _, text in errors])
+    # A time after the end of every readable timeline asks for the latest state too.
     wants_latest_state = point.revision is None and all(one.plan.is_open_ended for one in options)
     if options and wants_latest_state:
         _require_keys_of_later_timelines(history, point)
@@ -97,7 +99,7 @@ def plan_restores(
     best = usable[0]
     for text in best.warnings:
         warn(text)
-    # Only those warnings were given, so an option that has more cannot stand in for the best.
+    # The caller got only the warnings of the best option, so one that has more cannot be a fallback.
     return [(one.coverage, one.plan) for one in usable if len(one.warnings) == len(best.warnings)]
 
 
@@ -111,7 +113,11 @@ def _describe_errors(errors: Sequence[tuple[Coverage, str]]) -> str:
 
 
 def _require_keys(history: BackupHistory, incomplete: Sequence[_Option], errors: Sequence[str]) -> None:
-    """Raise `BackupKeyError` if another key may give a better result than the readable timelines have."""
+    """
+    Raise `BackupKeyError` if a timeline whose key is missing gets further than every ``incomplete`` option.
+
+    ``errors`` say why readable timelines have no plan at all.  The message quotes the first.
+    """
     reached_index = max((one.plan.goal.last_index for one in incomplete), default=-1)
     for timeline in (one.timeline for one in history.timelines):
         if timeline.missing_key and timeline.last_index > reached_index:
@@ -127,7 +133,8 @@ def _require_keys_of_later_timelines(history: BackupHistory, point: RestorePoint
     """
     end_ms = max(one.last_activity_ms for one in history.timelines if not one.timeline.missing_key)
     for one in history.timelines:
-        # Records are never encrypted, and the first one dates the beginning of a timeline.
+        # Records are never encrypted, and the first one dates the beginning of a timeline.  A timeline that
+        # began after the requested time does not matter.
         if one.records and end_ms < one.records[0].time_ms <= (point.time_ms or inf):
             raise BackupKeyError(one.timeline.missing_key)
 
@@ -152,7 +159,12 @@ def _lacks_changes(history: BackupHistory, plan: RestorePlan) -> bool:
 def _best_incomplete_option(
     history: BackupHistory, point: RestorePoint, options: Sequence[_Option]
 ) -> list[_Option]:
-    """Return the option that gets furthest, with a warning, unless it is too far from the point."""
+    """
+    Choose among options that may all lack changes, and add a warning that says so.
+
+    Return a list of only the option that gets furthest, or an empty list if even that is too far from the
+    point.
+    """
     if not options:
         return []
     best = max(options, key=lambda one: one.plan.goal.last_index)
@@ -229,12 +241,14 @@ def no_snapshot_message(timeline_id: str) -> str:
 
 
 def _plan_for_latest_state(coverage: Coverage) -> RestorePlan:
+    """Plan a replay to the timeline's last index.  Raise `BackupError` if files show a later, lost state."""
     coverage.timeline.check_no_later_snapshot()
     goal = ReplayGoal(last_index=coverage.timeline.last_index)
     plan = _plan_for_goal(coverage, goal)
     if all(file.is_format_1 for file in coverage.timeline.segments):
-        # Format 1 has a file that shows the loss of the newest segments.
+        # Only format 1 has a pointer file, which shows whether the newest segments were lost.
         coverage.timeline.check_no_lost_segment(plan.snapshots[0])
+    # The end of the backup dates this state only if a period reaches its last entry.
     is_dated = any(period.end_index == goal.last_index for period in coverage.periods)
     return plan._replace(time_ms=coverage.end_ms if is_dated else 0, is_open_ended=True)
 
@@ -248,13 +262,18 @@ def _plan_for_revision(coverage: Coverage, wanted: int) -> RestorePlan:
     if not usable:
         _raise_unreachable(timeline, earlier)
     index, revision = _find_end_of_revision(timeline, usable[0], wanted)
+    # A replay from an older snapshot may reach the revision, but meet a gap before that index.
     usable = [one for one in usable if timeline.last_reachable_index(one) >= index]
     # Without a later revision in the archive, further entries may belong to the wanted one.
     return RestorePlan(usable, ReplayGoal(index, revision_max=wanted), is_open_ended=revision == wanted)
 
 
 def _find_end_of_revision(timeline: Timeline, start: SnapshotFile, wanted: int) -> tuple[int, int]:
-    """Return the last index and revision of the first segment past ``wanted``, or of the last usable one."""
+    """
+    Return the index at which a replay for the revision ``wanted`` ends at the latest, and its revision.
+
+    That is the end of the first segment with a higher revision, or else the end of the last usable segment.
+    """
     index, revision = start.last_index, start.revision
     for file in timeline.segments_after(start):
         if revision > wanted:
@@ -272,6 +291,11 @@ def _find_end_of_revision(timeline: Timeline, start: SnapshotFile, wanted: int) 
 
 
 def _plan_for_time(coverage: Coverage, time_ms: int, warn: Callable[[str], None]) -> RestorePlan:
+    """
+    Plan for the state at a time, or raise `BackupError` if the backup does not show which state that was.
+
+    A time after the end of the backup gives the latest state, with a warning.
+    """
     matches = [period for period in coverage.periods if period.start_ms <= time_ms <= period.end_ms]
     if any(first <= time_ms <= last for first, last in coverage.ambiguous_times):
         raise BackupError(

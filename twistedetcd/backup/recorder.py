@@ -79,7 +79,12 @@ class EntryRecorder:
         return self._buffered_since if self._buffered_entries else None
 
     def _earliest_commit_time(self, now: ClockReading) -> float:
-        """Return the monotonic time since which entries that arrive now may have been committed."""
+        """
+        Return the monotonic time since which entries that arrive now may have been committed.
+
+        An up-to-date member learns of a commit promptly.  Any other may be catching up on everything since
+        its last confirmation.
+        """
         confirmed_at = self.time_spans.confirmed_at
         if confirmed_at is None:
             return self.unconfirmed_since
@@ -90,6 +95,7 @@ class EntryRecorder:
     def _record_entries(self, entries: Sequence[Entry]) -> None:
         """Buffer entries that were just committed.  They can go into a segment once they are applied."""
         if entries[0].index != self._last_index + 1:
+            # A snapshot from the leader took the place of the entries in between.
             self._skip_to_index(entries[0].index - 1)
         now = self.time_spans.read_clocks()
         self.time_spans.record_entries(entries, now)
@@ -110,11 +116,12 @@ class EntryRecorder:
             self.on_full()
 
     def _skip_to_index(self, index: int) -> None:
-        """Continue after a snapshot from the leader.  The archive has a gap after the applied entries."""
+        """Continue after a snapshot from the leader at ``index``, which leaves a gap in the archive."""
+        # The cut takes the applied entries.  The snapshot supersedes the rest, so they are discarded.
         self.cut_segment()
         self._buffered_entries, self._entry_times_ms, self._buffered_bytes = [], [], 0
         self._last_index = self.last_dropped_index = index
-        self._last_request = None
+        self._last_request = None  # The newest request may now be in the gap.
         self.last_drop_time = self._earliest_commit_time(self.time_spans.read_clocks())
         self.time_spans.skip_to_index(index)
 
@@ -131,6 +138,7 @@ class EntryRecorder:
         now = self._member.clock.seconds()
         entries, times_ms, size = self._take_buffered_entries(count)
         self._last_request = last_request_fingerprint(entries) or self._last_request
+        # A segment with only time spans has the size 0, so it is queued even if the queue is full.
         if entries and sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
             self.last_dropped_index, self.last_drop_time = index, self._buffered_since
         else:

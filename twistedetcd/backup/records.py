@@ -70,7 +70,11 @@ def write_restore_record(target: Target, record: HistoryRecord) -> None:
 
 
 def write_pruned_revision(target: Target, root: str, revision: int) -> None:
-    """Record in the target at the directory ``root`` that a revision was issued, unless that is recorded."""
+    """
+    Record the highest revision of pruned timelines, so that a later restore still begins above it.
+
+    ``root`` is the directory that members have as their target.  An existing record is not written again.
+    """
     record, directory = _pruned_record(revision), root + RESTORES_DIRECTORY
     if not any(name.endswith(".json") for name in target.names(directory, prefix=f"{record.history_id}-")):
         write_record(target, directory + record.history_id, record)
@@ -109,6 +113,10 @@ def replace_keep_record(target: Target, record: HistoryRecord) -> None:
 
 
 def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:
+    """
+    Return the paths of the ``backup keep`` records that have ``owner``'s token and seeds, or are damaged.
+    """
+
     def may_be_ours(path: str) -> bool:
         try:
             return read_record(target, path).belongs_to(owner.token, owner.seed_urls)
@@ -127,7 +135,11 @@ def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> Non
 
 
 def read_restore_records(target: Target, damaged: dict[str, str], root: str = "") -> list[HistoryRecord]:
-    """Return the records in the `RESTORES_DIRECTORY` of ``root``.  ``damaged`` receives each error, by ID."""
+    """
+    Return the intact records in the `RESTORES_DIRECTORY` of ``root``.
+
+    For each damaged record, its history ID and the error message are added to ``damaged``.
+    """
     records, directory = [], root + RESTORES_DIRECTORY
     for name in sorted(name for name in target.names(directory) if name.endswith(".json")):
         if match := re.match(f"{_PRUNED_PREFIX}([0-9]+)-", name):  # The name survives damage to the file.

@@ -59,6 +59,7 @@ _UNSHARED_TARGET = (
 
 def rehearse(config: Config, target: TargetFacts, local: History, revision: int) -> Iterator[tuple[str, str]]:
     """Yield the subject and text of each warning for a member that serves a history at a revision."""
+    # First ask whether this member could restart on its own data.  If not, that is the only warning.
     restart = Situation(target=target, local=local)
     others = [one for one in target.histories if one.is_ours and local.id not in one.ids]
     if (reason := decide(restart).reason) is not None:
@@ -67,7 +68,7 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         step = f"To continue that history, move every member's data aside; to keep this one, {recovery}."
         yield "replaced", f"This member serves stale data: {cause}. {step}"
         return
-    # This warning comes first, because it says how to return to another history.
+    # This warning precedes the ones below, because it says how to return to another history.
     yield from _rehearse_loss(config, target, local)
     own = [one for one in target.histories if local.id in one.ids]
     if unreadable := [text for one in own for text in one.unreadable_timelines]:
@@ -153,11 +154,19 @@ class Rehearsal:
         return now >= self._due_at or (self._has_assumed_snapshot and has_snapshot)
 
     async def run(self, writer: TimelineWriter, has_gap: bool, is_taking_snapshot: bool) -> bool:
-        """Rehearse, and return whether the listing succeeded.  The member's timeline must be in it."""
+        """
+        List the target, update the warnings and schedule the next run.  Return whether the listing succeeded.
+
+        Args:
+            writer: The member's writer.  Its timeline must already have a record and a segment.
+            has_gap: Whether the archive has a known gap, which the listing must not report as lost files.
+            is_taking_snapshot: Whether a snapshot is in progress and not overdue.
+        """
         config, environment, local = self._config, self._environment, self._namer.history
         now = self._member.clock.seconds
         self._first_run_at = min(self._first_run_at, now())
         self._has_assumed_snapshot = False
+        # A missing first snapshot is no finding during the first interval, or while one is being taken.
         may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot
         findings: dict[str, str] = {}
         try:
@@ -172,6 +181,7 @@ class Rehearsal:
         if may_lack_snapshot:
             facts = self._assume_first_snapshot(facts, local)
         findings.update(rehearse(config, facts, local, self._member.store.revision))
+        # A new finding becomes a warning only if the next run repeats it, so that run comes soon.
         is_unconfirmed = not findings.keys() <= self._found_subjects
         must_retry = is_unconfirmed or facts.error
         self._due_at = now() + (RETRY_SECONDS if must_retry else REHEARSAL_INTERVAL_SECONDS)

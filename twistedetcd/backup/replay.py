@@ -137,7 +137,11 @@ class Replay:
     def _state_machine_for(
         self, lease_ttl_min_seconds: int, backend: IBackend, pending: WriteBuffer
     ) -> ReplayStateMachine:
-        """Return the state machine.  It is loaded again if the member had restarted with another setting."""
+        """
+        Return a state machine with the minimum lease TTL that the member had when it wrote a segment.
+
+        If the member had restarted with another minimum, the state is committed and loaded again.
+        """
         if self._state_machine is not None:
             if lease_ttl_min_seconds == self._lease_ttl_min_seconds:
                 return self._state_machine

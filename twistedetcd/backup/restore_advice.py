@@ -27,7 +27,12 @@ def explain_wait(config: Config, situation: Situation, reason: Reason) -> str:
 
 
 def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
-    """Return the first half of `explain_wait`."""
+    """
+    Return a clause that tells an operator why the member waits, without the remedy.
+
+    ``reason`` must be what the decision table gave for ``situation``.  The guards of the cases then only
+    fetch the facts for the text, or choose between two texts.
+    """
     it, target, local_id = situation, config.backup_to, situation.local.id if situation.local else ""
     match reason:
         case Reason.UNRECORDED:
@@ -99,7 +104,7 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
 
 
 def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
-    """Return the second half of `explain_wait`; empty if the cause says enough."""
+    """Return what an operator can do to end a wait; empty if the text of `describe_cause` says enough."""
     revision = situation.target.highest_revision
     by_hand = describe_manual_restore(config, revision)
     match reason:
@@ -166,7 +171,11 @@ def describe_end(history: HistoryFacts) -> str:
 
 
 def describe_extent(history: HistoryFacts) -> str:
-    """Like `describe_end`, with the beginning and the size too, by which an empty start is recognized."""
+    """
+    Like `describe_end`, but add the history's beginning and size, where they are known.
+
+    They let an operator tell a history with real data from that of a cluster which started empty.
+    """
     text = describe_end(history)
     if start := history.start:
         revision = f" with revision {start.first_revision}" if start.first_revision else ""
@@ -178,7 +187,11 @@ def describe_extent(history: HistoryFacts) -> str:
 
 
 def describe_rivals(situation: Situation) -> str:
-    """Return sentences to append to a message, about a member's history and those that may be restored."""
+    """
+    Return a sentence on each other history that may be restored, and then on the member's own.
+
+    Each begins with a period and ends without one, so that the result can be appended to a message.
+    """
     assert situation.local is not None, "the directory has data"
     own = [one for one in situation.target.histories if situation.local.id in one.ids]
     others = [one for one in situation.candidates if one not in own]
@@ -269,6 +282,9 @@ def describe_manual_restore(config: Config, highest_revision: int) -> str:
 
 
 def _format_restore_command(config: Config, highest_revision: int) -> str:
+    """
+    Return the ``backup restore`` command for this member.  The operator replaces ``ID`` with a timeline.
+    """
     point = "" if config.restore_if_empty == LATEST else config.restore_if_empty
     flags = {
         "key-file": config.backup_key_file,
@@ -280,6 +296,11 @@ def _format_restore_command(config: Config, highest_revision: int) -> str:
 
 
 def _new_member_flags(config: Config, highest_revision: int) -> dict[str, object]:
+    """
+    Return the flags that restore this member as a cluster of one, above ``highest_revision``.
+
+    `_format_command` leaves out those with an empty value, such as ``wal`` for the default WAL.
+    """
     urls = config.initial_advertise_peer_urls
     return {
         "name": config.name,

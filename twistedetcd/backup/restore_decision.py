@@ -77,8 +77,9 @@ class HistoryFacts:
         """Return whether this history began with the data of another, or of one of its descendants."""
         named = self._named_ids
         names_its_id = not named.isdisjoint(other.ids)
+        # The keys of ``upload_counts`` are the IDs of the other history's timelines.
         names_its_timeline = not named.isdisjoint(other.upload_counts)
-        # Its lineage includes its own IDs, which do not make it a descendant.
+        # A lineage includes the history's own IDs, so a history with the same ID is no ancestor.
         return (names_its_id or names_its_timeline) and not (other is self or other.ids & self.ids)
 
     @cached_property
@@ -96,7 +97,8 @@ class HistoryFacts:
 
     def is_rejected_by(self, record: HistoryRecord) -> bool:
         """Return whether ``backup keep`` wrote a record to prefer another history to this one."""
-        # Timelines identify it, because two histories have one ID after a rollback of all members.
+        # The record lists the timelines that it rejects.  History IDs would not do, because two histories
+        # have one ID after a rollback of all members.
         is_named = any(name in self.upload_counts for name, _ in record.upload_counts)
         keeps_another = bool(record.kept_timeline_id) and record.kept_timeline_id not in self.timeline_ids
         return is_named and keeps_another
@@ -110,7 +112,10 @@ class HistoryFacts:
 
     def _continuation_of(self, other: HistoryFacts) -> Continuation | None:
         """
-        Return whether another history has continued after this one began; ``None`` unless it is an ancestor.
+        Return whether ``other`` has continued after this history began.
+
+        The result is ``None`` if ``other`` is not an ancestor of this history, or if no record shows when
+        this history began.
         """
         if self.start is None or not self.descends_from(other):
             return None
@@ -158,11 +163,14 @@ class TargetFacts:
 
     @property
     def highest_revision(self) -> int:
-        """The highest revision that anything in the target has issued, or in doubt a higher one."""
+        """
+        The highest revision that any history in the target has issued; an overestimate if that is unknown.
+        """
         restored = (one.first_revision for one in (*self.our_restores, *self.other_restores))
         unlinked = (one.revision for one in self.unlinked_snapshots)
         known = max([0, *restored, *unlinked, *(one.highest_revision for one in self.histories)])
-        # A damaged record can be the only trace of a restore, which has raised the revision too.
+        # A damaged record can be the only trace of a restore, and each restore adds `REVISION_BUMP`.  A
+        # record of ``backup keep`` raises no revision.
         untraced = set(self.damaged_restores).difference(*(one.lineage_ids for one in self.histories))
         restore_count = sum(not name.startswith(KEEP_PREFIX) for name in untraced)
         return known + REVISION_BUMP * restore_count
@@ -276,7 +284,11 @@ class Situation:
 
     @cached_property
     def damage(self) -> str:
-        """A file that cannot be read, and that may belong to this cluster's newest history."""
+        """
+        The error of an unreadable file that may belong to this cluster's newest history; empty if none.
+
+        Damage to a history that was replaced does not matter, because that history will not be restored.
+        """
         replaced_ids = {name for one in self.candidates for name in set(one.lineage_ids) - one.ids}
         replaced_ids |= self.target.rejected_ids
         restores = (text for name, text in self.target.damaged_restores.items() if name not in replaced_ids)
@@ -300,7 +312,11 @@ class Situation:
 
     @cached_property
     def unfinished(self) -> list[HistoryFacts]:
-        """This cluster's histories that took writes but have no snapshot, unless the chosen one is later."""
+        """
+        This cluster's histories whose writes a restore would lose, because they have no snapshot.
+
+        One is left out if it ended before the chosen history began, and does not descend from it.
+        """
         found = [one for one in self.current if one.is_ours and one.has_writes and not one.has_had_snapshot]
         if not self.candidates:
             return found
@@ -312,6 +328,7 @@ class Situation:
         return next(filter(None, (one.missing_key for one in (*self.candidates, *self.unfinished))), "")
 
     def _is_before_chosen(self, history: HistoryFacts) -> bool:
+        """Return whether a history's activity had ended when the chosen one began."""
         start = self.chosen.start
         assert start is not None, "a record has shown that it is ours"
         # A restore counts only the uploads of its ancestors.  This history is not one, so compare times.
@@ -331,7 +348,12 @@ class Situation:
 
     @property
     def ancestor_ids(self) -> tuple[str, ...]:
-        """What a restore of the chosen history replaces, including restores that have left no snapshot."""
+        """
+        The IDs of the histories that a restore of the chosen one replaces, even if they have no snapshot.
+
+        The chosen history's ID comes first, because `twin_restore` identifies the restored backup by it.  Its
+        older ancestors come last, so that the limit drops them first.
+        """
         first, *others = self.chosen.lineage_ids
         # A rejected history must not become an ancestor, or no later choice could bring it back.
         restored = [one.history_id for one in self.target.unrejected_restores]

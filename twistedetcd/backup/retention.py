@@ -110,6 +110,7 @@ def expired_timelines(
         timeline = coverage.timeline
         if timeline.directory == own.timeline.directory or timeline.is_copy or timeline.missing_key:
             continue
+        # Members can have different settings, so the longer window applies.  A window of 0 is unknown.
         window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
         are_windows_known = own.window_seconds and coverage.window_seconds
         is_old = are_windows_known and coverage.last_activity_ms < now_ms - window_ms
@@ -117,6 +118,7 @@ def expired_timelines(
             one.timeline.member_id == timeline.member_id and one.last_activity_ms > coverage.last_activity_ms
             for one in history.timelines
         )
+        # A timeline stays until the member's own can restore at least as much of the log.
         is_passed = timeline.last_index <= restorable_index
         # A member that is only down may return to its timeline, unless it has begun another or was removed.
         if is_old and is_passed and (has_successor or is_removed(timeline.member_id)):
@@ -148,7 +150,8 @@ def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
     """
     Return the snapshots that were not verified, or that no branch of the chain refers to.
 
-    A lost small file makes a good snapshot look like that, so one is spared until the timeline has another.
+    A good snapshot looks the same if its checksum file or its link was lost.  So while the timeline has no
+    usable snapshot, one of them is spared.
     """
     names = timeline.file_names
     # A snapshot of format 1 has an empty digest, and needs no link.
@@ -165,7 +168,11 @@ def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
 
 
 def snapshot_file_names(snapshots: Iterable[SnapshotFile]) -> Iterator[str]:
-    """Yield the files of snapshots.  The checksum comes first: without the database, it signals a loss."""
+    """
+    Yield the files of snapshots, in the order in which to delete them.
+
+    The checksum file comes first, because one that is left without its database looks like a lost snapshot.
+    """
     for snapshot in snapshots:
         yield snapshot.name + CHECKSUM_SUFFIX
         yield snapshot.name

@@ -38,7 +38,12 @@ class S3Target:
 
     @property
     def _s3_client(self) -> Any:
-        """Created on first use, because that blocks.  After a failure, it looks for corrected settings."""
+        """
+        boto3's client, which is created on first use because that blocks.
+
+        After a failed request, it is replaced if the AWS settings have changed.  Otherwise, if the store
+        refused the request, only the credentials are looked up again.
+        """
         session = self._session
         if session is None or (self._has_failed and session.is_outdated()):
             session = self._session = S3Session()
@@ -49,7 +54,11 @@ class S3Target:
 
     @contextmanager
     def _request_context(self, name: str) -> Iterator[str]:
-        """Yield a file's key.  Errors keep only their code or type, since messages can quote credentials."""
+        """
+        Yield a file's key in the bucket, and turn any error of the request into an `OSError`.
+
+        Only the original error's code or type is kept, because its message can quote credentials.
+        """
         from botocore.exceptions import ClientError, NoCredentialsError
 
         try:
@@ -59,7 +68,7 @@ class S3Target:
             code = response.get("Error", {}).get("Code")
             status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
             self._has_failed = True
-            # The key may have been replaced, so the next request looks for credentials again.
+            # The access key may have been replaced, so the next request looks for credentials again.
             if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
                 self._was_refused = True
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
@@ -77,7 +86,11 @@ class S3Target:
         self._upload(name, content)
 
     def _check_uploads(self, directory: str) -> None:
-        """Try a file on which nothing depends.  Some stores keep the framing of boto3's checksums."""
+        """
+        Upload a test file and read it back; raise `OSError` if the store has changed it.
+
+        Some stores keep the framing of boto3's checksums as content, which would damage every backup file.
+        """
         name = self._upload_check_name  # set while the file of an earlier attempt remains
         if not name:
             name = f"{directory}{UPLOAD_CHECK_PREFIX}{secrets.token_hex(8)}"

@@ -34,7 +34,13 @@ class S3Session:
         self._creation_lock = Lock()  # A client is thread-safe, but a session is not.
 
     def get_client(self) -> Any:
-        """Return boto3's S3 client.  If a wrong setting prevents that, the next call reuses the session."""
+        """
+        Return boto3's S3 client, which the first call creates.
+
+        If that fails, the next call tries again with the same session.  After a `ValueError`, later calls
+        raise the same error instead, because each attempt with an invalid endpoint would leave a half-built
+        client.
+        """
         import boto3
         from botocore.config import Config
 
@@ -49,7 +55,7 @@ class S3Session:
                 config = Config(connect_timeout=5, read_timeout=30, retries=retries)
                 try:
                     self._client = self._boto3_session.client("s3", config=config)
-                except ValueError as error:  # An invalid endpoint: each attempt would leave half a client.
+                except ValueError as error:
                     self._invalid_setting = error
                     raise
             return self._client
@@ -84,7 +90,11 @@ class ReloadableCredentials:
         self._found = None
 
     def load_credentials(self) -> Any:
-        """Serve as the session's credential provider.  The client keeps the result for good."""
+        """
+        Return placeholder credentials, which look up the current key for each request.
+
+        botocore calls this method of its credential provider once, and the client keeps the result for good.
+        """
         from botocore.credentials import Credentials
 
         credentials = Credentials(access_key="", secret_key="")

@@ -67,6 +67,7 @@ class Segment(NamedTuple):
 def last_request_fingerprint(entries: Sequence[Entry]) -> RequestFingerprint | None:
     """Return the fingerprint of the last archived request among entries, if there is one."""
     for entry in reversed(entries):
+        # Logins are skipped because the archive has them only as empty entries; see `encode_segment`.
         if entry.data and not entry.type and not _is_login_entry(entry):
             return RequestFingerprint(entry.index, sha256(entry.data).hexdigest()[:DIGEST_LENGTH])
     return None
@@ -88,7 +89,9 @@ def encode_segment(segment: Segment, salt: str = "") -> bytes:
         "spans": segment.time_spans,
         "last_request": segment.last_request,
     }
-    if salt:  # The file's name has its hash, which would otherwise confirm a guess of an encrypted value.
+    # The file's name has a hash of the plain content.  Without a salt, that would confirm a guess of an
+    # encrypted value.
+    if salt:
         header["salt"] = salt
     columns = [
         struct.pack(f"<{size}q", *segment.times_ms),

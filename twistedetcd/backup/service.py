@@ -68,7 +68,11 @@ class BackupStatus(NamedTuple):
 
 
 def read_unarchived_entries(directory: DataDirectory, read: Callable[[int, int], list[Entry]]) -> list[Entry]:
-    """Return the ``earlier_entries`` of `BackupService`; ``read`` takes a first index and a byte limit."""
+    """
+    Return the ``earlier_entries`` of `BackupService`: what the WAL has after the end of the archive.
+
+    ``read`` takes a first index and a byte limit.  The result is empty if nothing was archived yet.
+    """
     state = TimelineState.decode(read_file(directory.files, directory.backup_timeline_path))
     return read(state.archived_index + 1, QUEUE_BYTES_MAX) if state and state.archived_index else []
 
@@ -194,6 +198,7 @@ class BackupService(Service):
         # Entries that were uploaded after a gap restore nothing until there is a new snapshot.
         if self._gap_start_time is not None and not self._is_snapshot_presumed:
             yield self._gap_start_time
+        # Entries were dropped after the last snapshot, so the backup ends where they begin.
         if self._timeline_writer.snapshot is not None and self._has_archive_gap:
             yield recorder.last_drop_time
 
@@ -234,6 +239,7 @@ class BackupService(Service):
         else:
             problem += ", and no quorum confirms that this member is up to date"
             advice = "Reconnect it to the others."
+        # A lag can be left over from the member's downtime, so it is reported only if it lasts.
         delay_seconds = 0 if has_first_upload_failed else STARTUP_GRACE_SECONDS
         yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
 
@@ -250,7 +256,11 @@ class BackupService(Service):
 
     @property
     def _is_listing_overdue(self) -> bool:
-        """S3 requests time out.  A hung mount does not, and each new attempt would block another thread."""
+        """
+        Whether the current listing seems to hang, as on a dead mount.  S3 requests time out by themselves.
+
+        Such a listing is reported but not repeated, because each attempt would block another thread.
+        """
         return self._listing_job.running_seconds > CHAIN_CHECK_INTERVAL_SECONDS
 
     async def take_snapshot(self) -> tuple[str, int]:
@@ -347,7 +357,12 @@ class BackupService(Service):
 
     @property
     def _is_snapshot_presumed(self) -> bool:
-        """Whether the first listing is still looking for an earlier run's snapshot, with no sign of a gap."""
+        """
+        Whether to assume that an earlier run left a snapshot, while the first listing still looks for it.
+
+        Otherwise a slow listing after a restart would count as lag.  The assumption ends if the listing fails
+        or hangs, or if the timeline is known to need a new snapshot.
+        """
         writer = self._timeline_writer
         if self._is_snapshot_known or self._listing_job.is_failing or self._is_listing_overdue:
             return False
@@ -372,6 +387,7 @@ class BackupService(Service):
         return self._recorder.time_spans.is_up_to_date(self._recorder.time_spans.read_clocks())
 
     def _start_due_jobs(self) -> None:
+        """Start the uploads, snapshot and listing that are due, and note when a gap in the archive began."""
         now = self._clock.seconds()
         self._cut_segment_if_due(now)
         if self._recorder.queued_segments or not self._is_timeline_open or self._history_recorder.is_due:
@@ -381,15 +397,21 @@ class BackupService(Service):
         elif self._gap_start_time is None:
             # The lag must keep growing from its present value, even while later entries are uploaded.
             self._gap_start_time = now - self.status().lag_seconds
+        # Until the first listing has looked for an existing snapshot, it is unknown whether one is due.
         if self._is_snapshot_known:
-            # Attempts that are bound to fail would only lengthen the first snapshot's backoff.
+            # While segments cannot be uploaded, an attempt at the first snapshot would fail too, and only
+            # lengthen its backoff.
             is_futile = self._timeline_writer.snapshot is None and self._archive_job.is_failing
             self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap, is_futile)
         if self._is_timeline_open:
             self._listing_job.start()
 
     def _cut_segment_if_due(self, now: float) -> None:
-        """While an upload is pending, entries keep accumulating instead of making many small segments."""
+        """
+        Queue a segment if the buffered entries, or on an idle member the time spans, have waited long enough.
+
+        While an upload is pending, entries keep accumulating instead of making many small segments.
+        """
         recorder = self._recorder
         since = recorder.oldest_unarchived_time
         has_old_entries = since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS
@@ -403,8 +425,11 @@ class BackupService(Service):
         self._archive_job.start()
 
     async def _confirm_if_possible(self) -> None:
+        """
+        Ask a quorum to confirm that the member is up to date.  A failure only lets the reported lag grow.
+        """
         was_up_to_date = self._is_up_to_date
-        with suppress(EtcdError):  # The lag shows it, and is reported once it is serious.
+        with suppress(EtcdError):
             await self._confirmation.confirm()
             if not was_up_to_date and self.running:
                 # A new span has begun.  Upload it at once, and take any snapshot that had to wait for it.
@@ -423,7 +448,12 @@ class BackupService(Service):
             self._start_due_jobs()
 
     async def _list_target(self) -> None:
-        """Make the long listing that is due, if any.  The rehearsal and the check of the chain share one."""
+        """
+        Make the first of the long listings that is due, if any.
+
+        The rehearsal checks the chain too, so its success postpones the separate check.  That check is
+        skipped while the archive has a known gap, which it would take for lost files.
+        """
         writer, now = self._timeline_writer, self._clock.seconds
         if not self._is_snapshot_known:
             await self._find_snapshot()
@@ -438,6 +468,9 @@ class BackupService(Service):
             await self._dropped_encryption.search()
 
     async def _find_snapshot(self) -> None:
+        """
+        List the timeline for what earlier runs have left, and resume the lag and the schedule from there.
+        """
         writer, recorder = self._timeline_writer, self._recorder
         await self._environment.run_in_thread(writer.find_snapshot)
         self._is_snapshot_known = True

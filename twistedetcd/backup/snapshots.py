@@ -176,7 +176,8 @@ class SnapshotScheduler:
             await self._environment.run_in_thread(
                 partial(self._timeline_writer.apply_retention, self._retention_policy, verified)
             )
-            # If expired timelines fill the target, no snapshot succeeds until they are deleted.
+            # Other timelines are deleted after a new snapshot, but also while snapshots fail: if expired
+            # timelines fill the target, no snapshot succeeds until they are gone.
             if verified is not None or self._job.is_failing or self._is_snapshot_skipped:
                 await self._delete_expired_timelines(verified)
         except (OSError, MemberError) as error:
@@ -206,7 +207,8 @@ class SnapshotScheduler:
         # The listing precedes the read, so that the member has every write that its peers had uploaded.
         timelines = await self._find_timelines_to_compare()
         await member.reads.wait_for_read_index(for_learners=True)
-        # A record can start a new timeline, so it precedes the count.  Any later break voids the snapshot.
+        # `add_snapshot` rejects the snapshot if the chain breaks after this count is read.  Writing a record
+        # can start a new timeline, which counts as a break, so that comes first.
         await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()
@@ -229,7 +231,11 @@ class SnapshotScheduler:
         return file
 
     async def _find_timelines_to_compare(self) -> list[Timeline] | None:
-        """Return ``None``, except before the first snapshot of a new timeline."""
+        """
+        Return all timelines of the target for `MissingWritesCheck`, which runs once for a new timeline.
+
+        ``None`` means that there is nothing to compare now: the check is not due, or the listing failed.
+        """
         if not self._must_compare_with_other_timelines:
             return None
         try:

@@ -76,9 +76,10 @@ def survey_target(config: Config, target: Target, below: str = "") -> Survey:
 
 
 def survey_timelines(config: Config, target: Target, timelines: Sequence[Timeline]) -> Survey:
-    """Like `survey_target`, for timelines that the caller has listed."""
+    """Group listed timelines into histories, and return the facts of each and the restore plans of ours."""
     unlinked = describe_unlinked(partial(_is_ours, config), timelines)
     restores = replace(read_restores(config, target), unlinked_snapshots=unlinked)
+    # A timeline with only unlinked snapshots was described above, and belongs to no history.
     timelines = [one for one in timelines if one.snapshots or one.segments]
     damage: dict[Timeline, list[str]] = {one: [] for one in timelines}
     plans: dict[HistoryFacts, Plans] = {}
@@ -102,7 +103,11 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
 def _try_planning(
     config: Config, facts: HistoryFacts, history: BackupHistory
 ) -> tuple[HistoryFacts, Plans | None]:
-    """Return the facts and the plans of a history of ours.  If planning fails, the facts say why."""
+    """
+    Return a history's facts and its plans, which are ``None`` unless it is ours and can give the point.
+
+    If planning fails, the returned facts say why, in ``missing_key`` or ``obstacle``.
+    """
     if facts.is_ours and facts.has_had_snapshot:
         try:
             return facts, _plan(config, history)
@@ -110,7 +115,8 @@ def _try_planning(
             return replace(facts, missing_key=str(error)), None
         except BackupError as error:
             return replace(facts, obstacle=str(error)), None
-    if facts.unreadable_timelines:  # Only its entries can show whether it took writes.
+    # No plan is needed, but the key is: only the entries can show whether the history took writes.
+    if facts.unreadable_timelines:
         return replace(facts, missing_key=facts.unreadable_timelines[0]), None
     return facts, None
 
@@ -168,7 +174,9 @@ def describe_history(is_owner: OwnerTest, history: BackupHistory, restores: Targ
     )
     first_revision = max([1, *(one.first_revision for one in history.records)])  # An empty store has 1.
     has_writes = highest_revision > first_revision
-    if not has_writes and is_ours and not has_had_snapshot:  # Only then is it worth reading the entries.
+    # Changes that take no revision show only in the entries.  Reading those is slow, and the decision uses
+    # the result only for a history of ours without a snapshot.
+    if not has_writes and is_ours and not has_had_snapshot:
         has_writes = any(map(_has_other_changes, timelines))
     return HistoryFacts(
         lineage_ids=tuple(dict.fromkeys((*history.lineage_ids, *restored_ids))),
@@ -201,7 +209,8 @@ def _has_other_changes(timeline: Timeline) -> bool:
 def _plan(config: Config, history: BackupHistory) -> Plans:
     """Return the plans for the point in ``--restore-if-empty``, or raise `BackupError`."""
     point, warnings = RestorePoint(*parse_restore_point(config.restore_if_empty or LATEST)), list[str]()
-    # The restored cluster could reach a later time, and would return to it at the next disaster.
+    # A time after the end of the backup is refused.  The restored cluster could run past that time with the
+    # flag still set, and the next total loss would then drop its later writes.
     if point.time_ms is not None and point.time_ms > history.end_ms:
         if missing_key := history.timelines[0].timeline.missing_key:  # Its segments may have a later end.
             raise BackupKeyError(missing_key)

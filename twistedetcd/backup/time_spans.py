@@ -135,6 +135,7 @@ class TimeSpanTracker:
             return
         # Their times are unknown, so the next span must say which of them were the last to change anything.
         self._close_span()
+        # Search from the end.  The last change to anything but keys settles both indexes.
         for entry in reversed(entries):
             if kind := state_change_kind(entry):
                 self._change_index = max(self._change_index, entry.index)
@@ -148,7 +149,12 @@ class TimeSpanTracker:
         self._last_index = self._change_index = self._non_key_change_index = index
 
     def confirm(self, sent_at: ClockReading, leader_samples: Sequence[RevisionSample] = ()) -> bool:
-        """Note that a linearizable read has just completed, and return whether it was quick enough."""
+        """
+        Note that the linearizable read sent at ``sent_at`` has completed, and extend or open a span.
+
+        Return false, and change nothing, if the read took longer than `STALENESS_MS_MAX`.  ``leader_samples``
+        are used only if a new span opens.
+        """
         now = self.read_clocks()
         if not now.is_shortly_after(sent_at):
             return False
@@ -192,7 +198,7 @@ class TimeSpanTracker:
 
 
 def changes_restored_state(entry: Entry) -> bool:
-    """Return whether a restore that lacks an entry differs.  It replaces the membership in any case."""
+    """Return whether an entry affects a restored store.  Membership changes do not: a restore resets them."""
     return not entry.type and bool(state_change_kind(entry))
 
 

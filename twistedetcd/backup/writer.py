@@ -136,7 +136,9 @@ class TimelineWriter:
         self.is_new_timeline = state is None or self.has_diverged or self.previous_key_id != self._key_id
         if state is None or self.is_new_timeline:
             state = self._new_state(log_end.history.id)
-            replace_file(files, state_path, state.encode())  # before the log grows past the old reservation
+            # Save it now.  Once the log has grown past the old reserved index, a restart could no longer tell
+            # from the old state that entries were lost.
+            replace_file(files, state_path, state.encode())
         self._state = self._opened_state = state
 
     def _new_state(self, history_id: str) -> TimelineState:
@@ -192,6 +194,7 @@ class TimelineWriter:
         if max([0, *indexes, *snapshot_indexes]) > self._state.reserved_index:
             self._leave_timeline_to_other_writer()
             return
+        # The state says that segments were uploaded, but the target has none.
         if self._state.archived_index and not indexes:
             self._report_lost_files()
         self._state = self._state._replace(archived_index=max(indexes, default=0))
@@ -203,6 +206,7 @@ class TimelineWriter:
         names = self._backup_target.names(self.directory, after=segment_name_prefix(sequence))
         listed = parse_segment_names(names)
         successors = [file for file in listed if file.sequence > sequence]
+        # This member names each segment in its state before the upload, so any other is another copy's.
         if not set(successors) <= set(state.unconfirmed_segments):
             self._leave_timeline_to_other_writer()
         elif successors:
@@ -243,14 +247,20 @@ class TimelineWriter:
         self.chain_break_count += 1
 
     def add_record(self, record: HistoryRecord) -> None:
-        """Make the timeline end with a history record, unless `has_diverged` has made that obsolete."""
+        """
+        Upload a history record, unless the timeline already ends with an equal one.
+
+        Nothing is written while `has_diverged` is set.  The divergence may begin a new history, so the caller
+        must report it and build the record again.
+        """
         with self._chain_lock:
             self._find_end_of_chain()
             if self.has_diverged:
                 return
             timeline, timeless = self._list_timeline(self._state, RECORD_PREFIX), record._replace(time_ms=0)
             is_history_replaced = self._state.history_id in record.ancestor_ids
-            if is_history_replaced and timeline.record_names:  # A timeline belongs to one history.
+            # A timeline belongs to one history.  One that has no record yet can still take the new one.
+            if is_history_replaced and timeline.record_names:
                 self._state = self._new_state(record.history_id)
                 self._break_chain()
                 timeline = self._list_timeline(self._state, RECORD_PREFIX)
@@ -346,7 +356,12 @@ class TimelineWriter:
             return ChainEnd(self.directory, self._state.last_segment, self.snapshot)
 
     def handle_chain_status(self, end: ChainEnd, status: ChainStatus) -> None:
-        """Have lost files replaced, unless a snapshot that was taken during the listing has done that."""
+        """
+        Act on a listing: if files or the record were lost, forget them, so that they are written again.
+
+        The result is ignored unless the snapshot in ``end`` is still the current one.  A snapshot that was
+        taken during the listing has already repaired the backup.
+        """
         with self._chain_lock:
             if end.snapshot is not None and end.snapshot is self.snapshot:
                 if status is ChainStatus.BROKEN:
@@ -407,22 +422,30 @@ class TimelineWriter:
         """
         with self._chain_lock:
             self._find_end_of_chain()
-        timeline = self._list_timeline(self._state)
-        with self._chain_lock:  # so that no segment is half written, and the timeline is still this member's
+        timeline = self._list_timeline(self._state)  # without the lock, so that uploads do not wait for it
+        # With the lock, no upload is in progress, so the partial files are leftovers.  The chain is checked
+        # again because another writer may have taken over the timeline during the listing.
+        with self._chain_lock:
             self._find_end_of_chain()
             if timeline.directory != self.directory:
                 return
             self._delete_files(timeline, [one for one in timeline.file_names if one.endswith(PARTIAL_SUFFIX)])
         self._delete_files(timeline, snapshot_file_names(abandoned_snapshots(timeline)))
         self._delete_expired_files(timeline, policy, verified)
-        if verified is not None:  # After an upload, this run's own check is over.
+        # An S3 target tests the store before its first upload, so after one, no test file is still in use.
+        if verified is not None:
             with suppress(OSError):  # A bucket may lock recent files, and the next snapshot tries again.
                 self._delete_files(timeline, upload_check_names(timeline))
 
     def _delete_expired_files(
         self, timeline: Timeline, policy: RetentionPolicy, verified: SnapshotFile | None
     ) -> None:
-        """Apply the policy to the snapshots up to the newest intact one.  Damaged later ones stay too."""
+        """
+        Delete the snapshots and segments that the policy does not keep.
+
+        A damaged snapshot must not displace an intact one.  So damaged snapshots at the end are kept but not
+        counted, and the policy applies to those before them.
+        """
         snapshots, unusable = timeline.present_snapshots, list[SnapshotFile]()
         while snapshots:
             kept, newest = policy.select_snapshots(timeline, snapshots), snapshots[-1]
@@ -475,7 +498,10 @@ class TimelineWriter:
 
     def _delete_files(self, timeline: Timeline, names: Iterable[str]) -> None:
         """
-        Delete, in order, those of the files that the listing had.  Abandoned work stops at the next one.
+        Delete files of a timeline in the given order, and skip those that its listing did not have.
+
+        Raises `StoppedError` before the next deletion once `is_closed` is set, because this thread can
+        outlive the service that started it.
         """
         for name in names:
             if self.is_closed:
@@ -516,7 +542,8 @@ def _find_expired_timelines(
         for own in history.timelines:
             if own.timeline.directory == own_directory and own.ranges:
                 for timeline in expired_timelines(history, own, is_removed, now_ms):
-                    # The branches of two writers share their files, and may belong to different histories.
+                    # Skip if either directory has the branches of two writers.  Those share their files, and
+                    # may belong to different histories.
                     if branch_counts[timeline.directory] == branch_counts[own_directory] == 1:
                         yield timeline
 
@@ -534,6 +561,7 @@ def _check_restorable(timeline: Timeline, index: int, verified: SnapshotFile | N
     """Read a timeline's newest snapshot and the entries from there to ``index``, or raise `BackupError`."""
     newest = timeline.snapshots[-1]
     linked_digests = [file.snapshot_digest for file in timeline.segments if file.snapshot_digest]
+    # If the last link names another snapshot than the newest listed one, that snapshot was lost.
     if linked_digests and linked_digests[-1] != newest.name_digest:
         raise BackupError(f"the newest snapshot of {timeline.directory} is missing from the backup")
     if newest != verified:
@@ -543,7 +571,8 @@ def _check_restorable(timeline: Timeline, index: int, verified: SnapshotFile | N
 
 def _is_of_replaced_history(state: TimelineState, history: History) -> bool:
     """Return whether the data directory was recovered after it wrote to a timeline."""
-    # A recovery draws a new ID.  It cannot list the old history as an ancestor if that had no ID.
+    # Usually the new history lists the timeline's history as an ancestor.  It cannot if that had no ID, so an
+    # ID that a restore or recovery has just drawn here counts too.
     has_begun_here = history.is_new and not history.name and bool(history.id)
     return state.history_id in history.ancestor_ids or (has_begun_here and state.history_id != history.id)
 

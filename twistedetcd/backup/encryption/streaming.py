@@ -119,6 +119,10 @@ _running: set[_CopyThread] = set()
 
 @atexit.register
 def _stop_threads() -> None:
-    """Python would end a daemon thread by unwinding its stack, which aborts the process if Rust is on it."""
+    """
+    End the copy threads before the interpreter exits.
+
+    Python would end a daemon thread by unwinding its stack, which aborts the process if Rust code is on it.
+    """
     for thread in list(_running):
         thread.stop()

@@ -49,7 +49,12 @@ class EncryptedTarget:
             self._target.write(name, content)
 
     def write_verified(self, name: str, content: IO[bytes], digest: bytes) -> bool:
-        """Check both what was encrypted and what was stored.  Decrypting would double the added time."""
+        """
+        Encrypt and write a file; return whether its content had ``digest`` and the target stored it intact.
+
+        The stored file is compared by a checksum of the encrypted bytes, because decrypting it would double
+        the time that encryption adds.
+        """
         plain_digest, written_checksum = self._write_encrypted(name, content)
         stored = _Checksum()
         for chunk in self._target.read(name):
