@@ -76,7 +76,7 @@ class BerkeleyDBView:
         names = [prefix + key for key in keys]
         try:
             with self._backend.environment_mutex:
-                # A key from the bound on was added after this view began, and the undo log does not hide it.
+                # Keys at or above the bound are newer than this view, and are not in the undo log.
                 found = [undo[name] if name in undo else get(name) for name in names if name < end]
         except (db.DBError, OSError) as error:
             raise self._backend.translate_read_error(error) from error
@@ -100,6 +100,7 @@ class BerkeleyDBView:
         Return the next records of a key range as of this read transaction.
 
         The result is either consecutive unmodified records from the file, or one old value from the undo log.
+        That value is ``None`` for a key that did not exist when this transaction began.
         """
         try:
             with self._backend.environment_mutex:
@@ -241,7 +242,8 @@ class BerkeleyDBBackend:
                     for undo in self._undo_logs:
                         undo.save(bucket, key, old)
                     if old is not None:
-                        file.delete(transaction, key, old)  # A new value may have fewer fragments.
+                        # Also before a put, which would leave the old value's extra fragments behind.
+                        file.delete(transaction, key, old)
                 else:
                     end = key + b"\0"
                 if value is not None:
@@ -259,7 +261,7 @@ class BerkeleyDBBackend:
         return self._translate_error("read", error)
 
     def _translate_error(self, action: str, error: Exception) -> BackendError:
-        # After a write the file is inconsistent until it is recovered, so the next start decides.
+        # After a write, even a healthy file is inconsistent until recovery, so only the next start checks it.
         if not self._has_written and is_caused_by_damage(error, self._file_path):
             return store_damaged_error(self.path, _db_error_message(error))
         return BackendError(f"cannot {action} {self.path}: {_db_error_message(error)}")
@@ -267,6 +269,7 @@ class BerkeleyDBBackend:
     def close(self) -> None:
         for undo in self._undo_logs:
             undo.close()
+        # An error here loses nothing: every commit is in the transaction log, which the next start replays.
         with suppress(db.DBError):
             self.environment.txn_checkpoint()  # avoids log replay at the next start
         with suppress(db.DBError):
@@ -287,7 +290,7 @@ def _find_bucket_key_bounds(file: RecordFile) -> dict[bytes, bytes]:
     """Return a map from each bucket name to an exclusive upper bound on the bucket's stored keys."""
     ends = {}
     # Walk backwards, from the last key of each bucket to the last key of the one before it.
-    last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))
+    last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))  # The argument sorts after every key.
     while last is not None:
         name_bytes = 255 - last[0]  # see `bucket_key_prefix`
         bucket = last[1 : 1 + name_bytes]

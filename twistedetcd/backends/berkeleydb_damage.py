@@ -46,7 +46,7 @@ def has_lost_pages(path: str) -> bool:
 
 
 def is_caused_by_damage(error: Exception, path: str) -> bool:
-    """Return whether the files explain an error from an environment that has not been written to yet."""
+    """Return whether damaged files explain an error.  The environment must not have been written to yet."""
     text = str(error)
     # A panic hides the number of a system error, so its text is searched.
     is_system_error = any(os.strerror(number) in text for number in _SYSTEM_ERRORS)
@@ -103,6 +103,7 @@ def _has_wrong_checksum(path: str) -> bool:
 
 
 def _fails_verification(path: str) -> bool:
+    """Return whether verifying the file finds damage.  A system error or another version does not count."""
     if _has_wrong_checksum(path):  # Berkeley DB's verification can loop forever on such a page.
         return True
     try:

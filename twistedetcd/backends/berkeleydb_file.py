@@ -59,7 +59,7 @@ class RecordFile:
     def __init__(self, environment: Any) -> None:
         try:
             self._record_tree = _open_btree(environment, "records")
-        except db.DBInvalidArgError:  # The file does not support named trees.
+        except db.DBInvalidArgError:  # The file has the legacy layout, without named trees.
             self._record_tree = self._btree_for_page_stats = _open_btree(environment, None)
             self._fragment_tree = None
         else:
@@ -90,11 +90,12 @@ class RecordFile:
     def key_before(self, end: bytes) -> bytes | None:
         """Return the greatest key below ``end``, or ``None``."""
         with closing(self._record_tree.cursor()) as cursor:
+            # ``set_range`` moves to the first key at or above ``end``, if there is one.
             record = cursor.last() if cursor.set_range(end) is None else cursor.prev()
         return None if record is None else bytes(record[0])
 
     def _join_value_fragments(self, key: bytes, stored: bytes) -> bytes:
-        if self._fragment_tree is None:
+        if self._fragment_tree is None:  # the legacy layout
             return stored
         value, fragment_count = stored[:-1], stored[-1]
         for number in range(fragment_count):
@@ -106,17 +107,17 @@ class RecordFile:
 
     def _split_into_fragments(self, key: bytes, value: bytes) -> Iterator[tuple[Any, bytes, bytes]]:
         """Split a record into its head and any value fragments; yield ``(B-tree, key, data)`` for each."""
-        if self._fragment_tree is None:
+        if self._fragment_tree is None:  # the legacy layout
             yield self._record_tree, key, value
             return
-        # The head is stored with one more byte, the number of fragments.
+        # Choose the length of the head, which is stored with one more byte: the number of fragments.
         full_pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
         if rest > _FRAGMENTS_PER_VALUE_MAX * _VALUE_FRAGMENT_BYTES:
-            head = len(value)  # Its last overflow page is full enough.
+            head = len(value)  # The last overflow page is full enough, so nothing is split off.
         elif full_pages:
-            head = full_pages * _OVERFLOW_PAYLOAD_BYTES - 1
+            head = full_pages * _OVERFLOW_PAYLOAD_BYTES - 1  # The head fills whole overflow pages.
         else:
-            head = _VALUE_FRAGMENT_BYTES - 1  # It stays in the leaf page.
+            head = _VALUE_FRAGMENT_BYTES - 1  # The head stays in the leaf page.
         offsets = range(head, len(value), _VALUE_FRAGMENT_BYTES)
         yield self._record_tree, key, value[:head] + bytes((len(offsets),))
         for number, offset in enumerate(offsets):

@@ -39,7 +39,7 @@ class RecordSalvager:
     def records(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the readable records whose keys extend ``prefix``, in key order and without the prefix."""
         for key, value in self._all_records():
-            if key.startswith(prefix) and key != prefix:
+            if key.startswith(prefix) and key != prefix:  # The bare prefix only marks a bucket.
                 yield key[len(prefix) :], value
 
     def _all_records(self) -> Iterator[tuple[bytes, bytes]]:
@@ -50,14 +50,14 @@ class RecordSalvager:
             return
         # The first tree maps the name of each other tree to its meta page.
         metas = {name: int.from_bytes(page, "big") for name, page in self._tree(0)}
-        if not {b"records", b"fragments"} <= metas.keys():
+        if not {b"records", b"fragments"} <= metas.keys():  # Damage has made one of them unreachable.
             return
         # Only the keys and pages are kept, because the fragments can be most of the file.
         fragment_leaves = {
             key: leaf for leaf in self._leaves(metas[b"fragments"]) for key, _ in self._pairs(leaf)
         }
         for key, stored in self._tree(metas[b"records"]):
-            fragment_count = stored[-1] if stored else 0
+            fragment_count = stored[-1] if stored else 0  # Only damage leaves a record empty.
             names = [key + bytes((number,)) for number in range(fragment_count)]
             if all(name in fragment_leaves for name in names):  # A part of a value is of no use.
                 parts = (dict(self._pairs(fragment_leaves[name]))[name] for name in names)
@@ -90,9 +90,7 @@ class RecordSalvager:
                 self._skipped_pages.add(number)
 
     def _pairs(self, leaf: int) -> list[tuple[bytes, bytes]]:
-        """
-        Return the records of a leaf whose key and value are both readable.
-        """
+        """Return the records of a leaf whose key and value are both readable."""
         page = self._read_page(leaf, PageType.LEAF)
         try:
             items = [] if page is None else [self._item(page, at) for at in _item_offsets(page)]

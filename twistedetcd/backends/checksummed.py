@@ -43,7 +43,7 @@ class ChecksummedBackend(ReplaceableBackend):
         return str(getattr(self.target, "path", self._directory))
 
     def verify(self, revisions: RecordChecksum | None = None) -> None:
-        """Raise `StoreDamagedError` if the records have changed; see `verify_store`.  Blocks."""
+        """Compute the checksum, and raise `StoreDamagedError` if it contradicts the stored one.  Blocks."""
         with closing(self.target.read()) as view:
             self._checksum, self._position = verify_store(view, self.path, revisions), read_position(view)
 
@@ -58,15 +58,16 @@ class ChecksummedBackend(ReplaceableBackend):
             # An installation replaces every record, so the checksum is computed again at its end.
             self._checksum = None
             if meta[INSTALLING_SNAPSHOT_INDEX] is None:  # the installation's last batch
-                self.verify()
-        if self._checksum is None:
+                self.verify()  # This covers the earlier batches, and the last one is added below.
+        if self._checksum is None:  # before the first `verify`, or during an installation
             super().write(batch)
             return
         checksum = replace(self._checksum)  # a copy, so that a failed write leaves the original valid
         with closing(self.target.read()) as view:
             for bucket, values in batch.items():
-                if bucket != META:
+                if bucket != META:  # The checksum does not cover this bucket.
                     _add_changes(checksum, view, bucket, values)
+        # The stored checksum is stamped with the position after this batch, to show if it is outdated.
         position = {key: meta.get(key, value) for key, value in self._position.items()}
         # The checksum goes into the same batch, so that no crash can separate it from the records.
         super().write({**batch, META: {**meta, RECORD_CHECKSUM: checksum.encode(position)}})
@@ -95,7 +96,7 @@ def _follow_last_revision(view: IReadTransaction, keys: list[bytes]) -> bool:
 def _subtract_stored_records(
     checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, keys: list[bytes]
 ) -> None:
-    """Subtract the present records of those keys that exist."""
+    """Subtract from ``checksum`` the records that are stored under ``keys`` before the batch is written."""
     for names in paced_parts(prefetching(view, bucket, keys)):
         checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(names))), sign=-1)
 

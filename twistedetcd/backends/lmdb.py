@@ -93,7 +93,7 @@ class LMDBView:
         try:
             self._read_transaction = self._backend.environment.begin(buffers=False)
         except lmdb.Error as error:
-            self._is_closed = True  # any previous transaction has ended
+            self._is_closed = True  # `close` has no transaction to abort.
             raise self._backend.translate_read_error(error) from error
         self._bucket_databases = self._backend.visible_bucket_databases(self._read_transaction)
 
@@ -139,7 +139,11 @@ class LMDBView:
     def _prefetch_range(
         self, walk: TreeWalk | None, bucket: bytes, key: bytes, end: bytes
     ) -> TreeWalk | None:
-        """Prefetch for a scan that has reached ``key``, and return the walk to pass next time."""
+        """
+        Prefetch for a scan that has reached ``key``, and return the walk to pass next time.
+
+        ``None`` means that there is no walk, because nothing has been read from disk lately.
+        """
         if not self._backend.prefetcher.is_cold():
             return None
         walk = walk or self._walk_tree(bucket, KeyRange(key, end))
@@ -149,7 +153,7 @@ class LMDBView:
     def prefetching(self, bucket: bytes, keys: Iterable[bytes]) -> Iterable[bytes]:
         listed = list(keys)
         if len(listed) < _PREFETCH_KEYS_MIN or not self._backend.prefetcher.is_cold():
-            return listed
+            return listed  # A walk pays only for many keys that may have to come from disk.
         return self._prefetch_keys(bucket, sorted(listed))
 
     def _prefetch_keys(self, bucket: bytes, keys: list[bytes]) -> Iterator[bytes]:
@@ -232,7 +236,7 @@ class LMDBBackend:
 
     def _open_environment(self, read_only: bool = False, sync: bool = True) -> None:
         """Open LMDB's environment and its buckets.  A failure releases the file locks too."""
-        # Copy-on-write, because views read it concurrently.
+        # A write replaces this dictionary instead of changing it, because views read it concurrently.
         self._bucket_handles: dict[bytes, _BucketHandle] = {}
         self._map_file(read_only, sync)
         try:
@@ -260,7 +264,7 @@ class LMDBBackend:
             max_dbs=_BUCKETS_MAX,
             max_readers=_READERS_MAX,
             mode=0o600,
-            readahead=False,
+            readahead=False,  # `Prefetcher` reads ahead instead, in key order.
             meminit=True,  # Otherwise the unused parts of pages hold process memory, such as passwords.
             sync=sync,
             readonly=read_only,
@@ -423,7 +427,7 @@ class LMDBBackend:
         return self._translate_error("read", error)
 
     def _translate_error(self, action: str, error: Exception, hint: str = "") -> BackendError:
-        # A self-managing member records a verdict of damage, so the library's word is not enough.
+        # A self-managing member replaces itself if its store is damaged, so confirm LMDB's error first.
         if isinstance(error, _SUSPECTED_DAMAGE_ERRORS):
             try:
                 if self._damage is not None:
@@ -511,7 +515,7 @@ def _preallocate_lock_file(path: str) -> None:
     try:
         os.write(descriptor, bytes(_READER_TABLE_BYTES))
     except OSError as error:
-        os.remove(path)
+        os.remove(path)  # Otherwise the next start would assume that the file is preallocated.
         raise BackendError(f"cannot write {path}: {error.strerror}") from error
     finally:
         os.close(descriptor)

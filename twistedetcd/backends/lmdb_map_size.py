@@ -32,8 +32,9 @@ def open_with_default_map(
         The environment, and the size of its map.
     """
     if not _file_bytes(path):
-        # An attempt that fails while it creates the store leaves half a header, which the next one would call
-        # damaged.  One with too large a map records that size for LMDB's own tools.
+        # Create the store before the attempts below.  If one of them failed while creating it, the next would
+        # report half a header as damage.  Creating it also records the map's size, which LMDB's own tools
+        # use, so that size must not be too large.
         open_with_map(map_size=MAP_BYTES_MIN).close()
     if _is_address_space_unlimited():
         size = _map_bytes_for(path, DEFAULT_MAP_BYTES)

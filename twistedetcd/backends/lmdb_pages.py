@@ -93,6 +93,7 @@ class PageReader:
         """
         meta = self._meta
         meta_page = meta.transaction_id % _META_PAGES  # Commits write the two in turn.
+        # A store never outgrows its map, so a last page beyond the map shows a garbled meta page.
         if meta.last_page * self._page_bytes >= meta.map_bytes:
             raise DamagedPageError(meta_page)
         for leaf in self._check_tree(meta_page, meta.free_list, every_record, _INTEGER_KEYS):
@@ -116,7 +117,11 @@ class PageReader:
                 raise DamagedPageError(leaf)
 
     def _check_tree(self, parent: int, tree: bytes, every_record: bool, flags: int = 0) -> list[int]:
-        """Check the tree that page ``parent`` describes, by level in file order, and return its leaves."""
+        """
+        Check a tree level by level, each in file order, and return the page numbers of its leaves.
+
+        ``tree`` is the tree's record on page ``parent``, and ``flags`` are those that the record must have.
+        """
         if tree[_TREE_FLAGS_OFFSET] & _TREE_FLAGS_MASK != flags:
             raise DamagedPageError(parent)
         depth, _, overflow_pages, root = TREE.unpack(tree)
@@ -132,7 +137,8 @@ class PageReader:
         self._check_usable(level)
         for leaf in prefetcher.ahead_of(level):
             self._check_leaf(leaf, every_record, may_overflow=overflow_pages > 0)
-        # Zeros inside a leaf leave empty keys. The record checksum finds those, unless it was on that leaf.
+        # Zeros inside a leaf leave empty keys.  The record checksum finds those, unless it was itself zeroed.
+        # Parsing the first leaves of each tree covers the whole meta bucket, which stores that checksum.
         for leaf in level[:_PARSED_LEAVES_MAX]:
             _, nodes = self._nodes(leaf, LEAF_PAGE)
             if not all(key_bytes for *_, key_bytes in nodes):
@@ -140,7 +146,7 @@ class PageReader:
         return level
 
     def _check_leaf(self, leaf: int, every_record: bool, may_overflow: bool) -> None:
-        """Read no more of a leaf than is needed, because every start checks all of them."""
+        """Check a leaf, reading no more of it than is needed, because every start checks all leaves."""
         if every_record:
             self._check_nodes(leaf, LEAF_PAGE)
         elif may_overflow:
@@ -162,6 +168,7 @@ class PageReader:
                 value_bytes, flags, key_bytes = NODE_HEADER.unpack_from(data, offset)
                 if flags & OVERFLOW_NODE:
                     [first] = PAGE_NUMBER.unpack_from(data, offset + NODE_HEADER.size + key_bytes)
+                    # Only the last page of the value needs a check, since its pages are consecutive.
                     self._check_usable([first + (PAGE_HEADER.size + value_bytes - 1) // self._page_bytes])
         except (struct.error, IndexError) as error:
             raise DamagedPageError(leaf) from error
@@ -179,6 +186,7 @@ class PageReader:
             if page_flags == LEAF_PAGE:
                 if not key_bytes or flags not in (0, OVERFLOW_NODE, _BUCKET_NODE):
                     raise DamagedPageError(number)
+                # The key is followed by the value, or by the number of the value's first overflow page.
                 end += PAGE_NUMBER.size if flags == OVERFLOW_NODE else value_bytes
             if end > len(data):
                 raise DamagedPageError(number)
@@ -193,7 +201,7 @@ class PageReader:
             raise DamagedPageError(first)
 
     def salvage(self, bucket: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
-        """Yield a bucket's records on intact pages in key order, and add the others to ``skipped_pages``."""
+        """Yield a bucket's readable records in key order, and add damaged pages to ``skipped_pages``."""
         for name, tree in self._salvage_tree(self._meta.main_database, skipped_pages):
             if name == bucket and len(tree) == TREE.size:
                 yield from self._salvage_tree(tree, skipped_pages)
@@ -213,9 +221,7 @@ class PageReader:
                 skipped_pages.add(page)
 
     def _read_page(self, number: int, flags: int, size: int) -> bytes:
-        """
-        Return the start of a page, or raise `DamagedPageError` unless it has its number and these flags.
-        """
+        """Return a page's first ``size`` bytes; raise `DamagedPageError` if its number or flags differ."""
         if (number + 1) * self._page_bytes <= self._file_bytes:
             data = os.pread(self._descriptor, size, number * self._page_bytes)
             if PAGE_HEADER.unpack_from(data)[:2] == (number, flags):
@@ -262,6 +268,7 @@ def _read_meta(descriptor: int, offset: int) -> _Meta | None:
     data = os.pread(descriptor, _META.size, offset).ljust(_META.size, b"\0")
     flags, magic, version, map_bytes, free_list, main_database, last_page, transaction_id = _META.unpack(data)
     page_bytes = int.from_bytes(free_list[:4], "little")  # LMDB keeps it in a spare field of that tree.
+    # A page size too small for a meta page is garbled.  Otherwise it says where the second page begins.
     is_page_0_or_1 = page_bytes >= _META.size and offset in (0, page_bytes)
     if (flags, magic, version) != _META_SIGNATURE or not is_page_0_or_1:
         return None

@@ -79,7 +79,7 @@ class Prefetcher:
     def walk(self, tree: bytes | None, wanted: KeyRange | KeyList) -> TreeWalk:
         """Prepare to prefetch from a bucket; ``tree`` is its record in LMDB's main database."""
         if tree is None or len(tree) != TREE.size:
-            return TreeWalk(iter(()))
+            return TreeWalk(iter(()))  # The bucket is missing or its record is unknown: prefetch nothing.
         depth, leaf_pages, overflow_pages, root = TREE.unpack(tree)
         levels = [BRANCH_PAGE] * (min(depth, DEPTH_MAX) - 1)
         if overflow_pages * _LEAVES_PER_OVERFLOW_PAGE_MAX > leaf_pages:
@@ -97,7 +97,11 @@ class Prefetcher:
             yield from map(itemgetter(2), batch)
 
     def _request_ahead(self, extents: Iterable[_Extent]) -> Iterator[list[_Extent]]:
-        """Yield batches, each after requesting the next few.  They start small, as a scan may be short."""
+        """
+        Group extents into batches, and yield each batch only after requesting the next `BATCHES_AHEAD`.
+
+        Batches start at one page and double in size, so that a short scan requests little.
+        """
         requested: deque[list[_Extent]] = deque()
         batch: list[_Extent] = []
         pages, pages_max = 0, 1
@@ -127,7 +131,7 @@ class Prefetcher:
                 runs[-1][1] = first + count
             else:
                 runs.append([first, first + count])
-        with suppress(OSError, OverflowError):
+        with suppress(OSError, OverflowError):  # A damaged page number can overflow the offset.
             for first, end in runs:
                 end_offset = end * self._page_bytes
                 for offset in range(first * self._page_bytes, end_offset, _ADVICE_BYTES_MAX):
@@ -137,8 +141,12 @@ class Prefetcher:
     def _wanted_children(
         self, batches: Iterable[list[_Extent]], flags: int, wanted: KeyRange | KeyList
     ) -> Iterator[_Extent]:
-        """Yield what the branches or the leaves of one level point to, as far as it holds wanted keys."""
-        useless_pages = 0
+        """
+        Parse the pages of one level, and yield the extents below them that may hold wanted keys.
+
+        ``flags`` says whether these pages are branches or leaves.
+        """
+        useless_pages = 0  # consecutive pages that have yielded nothing
         for parent in chain.from_iterable(batches):
             useless_pages += 1
             if useless_pages > _USELESS_PAGES_MAX:
@@ -197,8 +205,7 @@ class _Page:
         extents = []
         for node in nodes:
             low, high, _ = NODE_HEADER.unpack_from(self._data, self._offsets[node])
-            # The first node of a branch has no key, and the last has no successor, so the page's bounds
-            # apply.
+            # The first node has no key and the last has no successor, so they use the page's bounds.
             start = self._key_at_offset(self._offsets[node]) if node else self.start
             end = self._key_at_offset(self._offsets[node + 1]) if node + 1 < self.node_count else self.end
             extents.append((start, end, high << 32 | low, 1))
@@ -247,15 +254,19 @@ class TreeWalk:
 
     def __init__(self, batches: Iterator[list[_Extent]]) -> None:
         self._batches = batches
-        self._last_key_of_batch = b""
+        self._last_extent_start = b""  # the lower bound of the keys in the current batch's last extent
 
     def advance(self, key: bytes) -> None:
-        """Report that the reader has reached ``key``."""
-        if key >= self._last_key_of_batch:
+        """
+        Report that the reader has reached ``key``.
+
+        The next batch is taken once the reader enters the last extent of the current batch.
+        """
+        if key >= self._last_extent_start:
             # Taking a batch requests another one further ahead; see `Prefetcher._request_ahead`.
             for batch in islice(self._batches, _BATCHES_PER_STEP_MAX):
-                self._last_key_of_batch, _, _, _ = batch[-1]
-                if key < self._last_key_of_batch:
+                self._last_extent_start, _, _, _ = batch[-1]
+                if key < self._last_extent_start:
                     return
 
 

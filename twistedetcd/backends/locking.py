@@ -23,8 +23,7 @@ class FairLock:
         self._owner_lock = Lock()
 
     def __enter__(self) -> None:
-        # A waiter holds this lock while it waits, so a thread that has just released the mutex queues behind
-        # it.
+        # A waiter holds this lock, so a thread that has just released the mutex must queue behind the waiter.
         with self._next_waiter_lock:
             self._owner_lock.acquire()
 

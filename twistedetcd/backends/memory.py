@@ -35,8 +35,8 @@ class MemoryView:
         """Save the old values of ``keys`` before the writer, which holds the lock, changes them."""
         before = self._overwritten_values.setdefault(bucket, {})
         for key in keys:
-            if key not in before:
-                before[key] = old = tree.get(key)
+            if key not in before:  # The view needs the value from before the first change.
+                before[key] = old = tree.get(key)  # ``None`` hides a new key from the view.
                 self._undo_bytes += len(key) + len(old or b"")
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
@@ -67,6 +67,7 @@ class MemoryView:
             tree = self._backend.buckets.get(bucket)
             if tree is None:
                 return []
+            # The last argument excludes ``end``.  Without an ``end``, it would exclude the tree's last key.
             found: dict[bytes, bytes | None] = dict(
                 islice(tree.items(start, end, exclude_start, end is not None), _PAIRS_PER_CHUNK)
             )

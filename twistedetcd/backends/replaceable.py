@@ -92,7 +92,7 @@ class ReplaceableView:
             self._open_target_view()
         else:
             self._target_view.renew()
-            self.range = self._target_view.range
+            self.range = self._target_view.range  # Only a long read must check for `end` while it scans.
 
     def _close_target_view(self) -> None:
         self._target_view.close()
@@ -146,7 +146,7 @@ class ReplaceableBackend:
         self._repeat_write = repeat
 
     def replace(self, target: IBackend, on_unused: Callable[[], None]) -> None:
-        """Switch to another backend; call ``on_unused`` once the old one has no open views."""
+        """Switch backends and stop `repeat_writes`; call ``on_unused`` once the old backend has no views."""
         old, self.target, self._repeat_write = self.target, target, None
         if self._open_view_counts.get(id(old)):
             self._on_unused_by_backend[id(old)] = on_unused

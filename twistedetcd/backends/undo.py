@@ -48,6 +48,7 @@ class UndoLog:
         return key in self._file_extents_by_key
 
     def __getitem__(self, key: bytes) -> bytes | None:
+        """Return a changed key's value at this log's commit, or ``None`` if the key did not exist then."""
         extent = self._file_extents_by_key[key]
         if extent is None:
             return None

@@ -251,6 +251,7 @@ class Call(Stream):
         length = sum(map(len, parts))
         if self.done:
             return
+        # Metadata and compression need the general path of `reply`, and less than a frame is cheap to join.
         if not self.plain or length < FRAME_BYTES_MAX:
             self.reply(b"".join(parts))
         elif not self._fail_or_postpone_response(length):
@@ -263,6 +264,7 @@ class Call(Stream):
     def _fail_or_postpone_response(self, length: int) -> bool:
         """Fail or postpone the call if a large response cannot be sent now; return true if so."""
         problem = None
+        # Only a read can be executed again later, and waiting cannot help a response that is too large.
         can_wait = self.again is not None and length <= SENT_MESSAGE_BYTES_MAX
         if not can_wait:
             problem = self._find_response_size_error(length)
@@ -317,7 +319,7 @@ class Call(Stream):
         length = len(message)
         if length < SMALL_MESSAGE_BYTES_MAX and not self._is_response_compressed:
             return self.send_prefixed(_MESSAGE_PREFIXES_BY_LENGTH[length] + message)
-        # Only the size can fail a message here.  A stream's sender limits its backlog by the result.
+        # Only the size can fail a message here: a sender limits its own backlog, by the count that we return.
         if length > SENT_MESSAGE_BYTES_MAX and (problem := self._find_response_size_error(length)):
             self.break_off(Code.RESOURCE_EXHAUSTED, problem)
             return 0
@@ -414,7 +416,7 @@ class Call(Stream):
         if length and not self.done:
             self.connection.http2.acknowledge_data(self, length)
             self.connection.mark_output_pending()
-        if length is not None:  # It was paused, so its unfinished message could get no grant.
+        if length is not None:  # The call was paused, and its unfinished message could get no grant then.
             self.connection.request_buffers.request_grant(self)
 
     def taken(self, length: int) -> None:
@@ -430,7 +432,7 @@ class Call(Stream):
             self.done = True
             self.request.calls.refused[Code.CANCELLED] += 1
             notify = self._get_cancellation_callback()  # first, because `remove_call` drops it
-            if self.connection is not None:
+            if self.connection is not None:  # ``None`` if the connection has not handled the opening yet
                 self.connection.remove_call(self)
             if notify is not None:
                 notify()

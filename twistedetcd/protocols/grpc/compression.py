@@ -38,7 +38,7 @@ def gunzip(message: bytes, bytes_max: int) -> bytes:
     """
     unzip = zlib.decompressobj(wbits=_GZIP_WBITS)
     try:
-        plain = unzip.decompress(message, bytes_max + 1)
+        plain = unzip.decompress(message, bytes_max + 1)  # The extra byte shows that the limit is exceeded.
     except zlib.error as error:
         raise DecompressionError(
             Code.INTERNAL, f"grpc: failed to decompress the received message: {error}"

@@ -129,9 +129,7 @@ class CallCounters:
 
 
 def _compute_call_totals(calls: CallCountsForLabel, running: int) -> CallTotals:
-    """
-    Derive the number of OK calls.  ``running`` counts those calls in flight that the ports list.
-    """
+    """Derive the number of OK calls.  ``running`` counts those calls in flight that the ports list."""
     served = calls.started - running - calls.running - calls.refused.total()
     handled = {Code.OK: served, **calls.refused}
     return CallTotals(calls.started, calls.received, calls.sent, handled)

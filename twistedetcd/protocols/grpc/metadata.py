@@ -23,7 +23,7 @@ _SECONDS_BY_TIMEOUT_UNIT = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u
 def percent_encode(message: str) -> bytes:
     """Percent-encode a status message, truncating a long one."""
     try:
-        raw = message.encode("utf-8", "surrogateescape")
+        raw = message.encode("utf-8", "surrogateescape")  # restores the bytes that `header_text` quoted
     except UnicodeEncodeError:  # an unpaired surrogate
         raw = message.encode("utf-8", "replace")
     if len(raw) > STATUS_TEXT_BYTES_MAX:
@@ -89,6 +89,7 @@ def validate_and_encode_metadata(metadata: Iterable[Header]) -> tuple[Header, ..
     Raises:
         ValueError: A name or value is not allowed by gRPC, or the metadata exceeds the size limit.
     """
+    # gRPC asks senders to omit the padding of base64.
     headers = tuple(
         [
             (name, b64encode(value).rstrip(b"=") if name.endswith(_BINARY_HEADER_SUFFIX) else value)

@@ -103,9 +103,10 @@ def choose_streams_to_end(
     streams: Iterable[tuple[_Stream, SendQueue | ConnectionBacklog]], excess_bytes: int
 ) -> list[_Stream]:
     """
-    Return which stalled streams to end to free ``excess_bytes``: large ones first, the longest stalled.
+    Return which stalled streams to end to free ``excess_bytes``.
 
-    An open stream with a small backlog is spared, so the result may free less.
+    Large backlogs go before small ones, and within each group the longest stalled goes first.  An open stream
+    within `PROTECTED_BACKLOG_BYTES_MAX` is spared, so the result may free less.
     """
     longest_stalled_first = sorted(streams, key=lambda stream: stream[1].stalled_checks, reverse=True)
     large = [(call, queue) for call, queue in longest_stalled_first if queue.bytes > LARGE_BACKLOG_BYTES]
@@ -174,8 +175,8 @@ class PortResponseBuffers:
         Args:
             connections: The gRPC connections.
             http1_backlogs: The unread output of the HTTP/1.1 connections.
-            http1_waiting_bytes: What their waiting reads need.  It is freed all at once, because encoding
-                makes a read slow to replace a stalled response.  One by one, a queue would take minutes.
+            http1_waiting_bytes: The memory that the waiting HTTP/1.1 reads need, which is freed all at once.
+                Each read takes long to encode, so making space for one at a time would take minutes.
         """
         budget = self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
         for connection in connections:
@@ -275,7 +276,8 @@ class ResponseBuffers:
         """Return whether a response that cannot wait may be buffered; if not, count its refusal."""
         if self._is_small(self.unary, length) or not self.bytes_above_ceiling():
             return True
-        # Something must fail now, and a stream that has stalled even briefly deserves it more than this one.
+        # Something must fail now, so prefer a stream that has stalled even briefly.  Two checks are the
+        # fewest that span a whole interval without progress.
         _end_stalled_streams(self.stalled_streams(checks_min=2), self.bytes_above_ceiling())
         if self.bytes_above_ceiling():
             self._counters.record_refusal("unread_responses")
@@ -295,7 +297,10 @@ class ResponseBuffers:
 
     def _read_fits(self, call: Call, length: int, is_next: bool = True) -> bool:
         """
-        Return whether a response has space.  It may overtake others only if it takes next to none.
+        Return whether a read's response may be sent now.
+
+        ``is_next`` says that no other read waits ahead of this one.  Otherwise, or if the budget is full, the
+        response must take next to no memory: it is small, or it would leave at once.
         """
         return self._port.has_space(length) and (
             (is_next and not self.unary.is_full)
@@ -310,6 +315,7 @@ class ResponseBuffers:
             length < min(call.send_window, http2.send_window)
             # No response is being encoded, or is on its way to the socket.
             and self.unread_response_bytes() == http2.queued_response_bytes
+            # No queued response can be sent now, so none competes for the connection's window.
             and not http2.ready
         )
 
@@ -331,7 +337,7 @@ class ResponseBuffers:
         return 0 if call.done else length
 
     def next_read(self) -> Call | None:
-        """Return the postponed read to execute now, if any. One runs at a time, as its size may change."""
+        """Return the postponed read to execute now, if any.  One runs at a time: its response may grow."""
         if not self.unary.waiting or self.resumed_read_bytes:
             return None
         oldest: tuple[Call, int] | None = self.unary.take_next(self._read_fits)
@@ -357,7 +363,8 @@ class ResponseBuffers:
 
     def resume_streams(self) -> None:
         """Notify the waiting streams, as far as there is space."""
-        promised_bytes = 0  # a stream may send only in a later turn
+        # A notified stream may send only in a later reactor turn, so the budget does not show its bytes yet.
+        promised_bytes = 0
         while self.streams.waiting and promised_bytes < self.unread_bytes_max:
             oldest = self.streams.take_next(lambda _, length: self._message_fits(length))
             if oldest is None:
@@ -390,6 +397,7 @@ class ResponseBuffers:
             # Large requests wait for the unary budget too; see `RequestBuffers._fits`.
             self._reclaim_if_needed(self.unary, has_waiters=bool(self.unary.waiting) or has_waiting_requests)
             self._reclaim_if_needed(self.streams, has_waiters=bool(self.streams.waiting))
+        # Above the ceiling, stalled streams are ended even if nothing waits.
         _end_stalled_streams(self.stalled_streams(), self.bytes_above_ceiling())
         # What has become small must not wait behind what is still too large.
         self.unary.move_to_front(self._read_fits)
@@ -397,6 +405,7 @@ class ResponseBuffers:
 
     def _reclaim_if_needed(self, budget: Budget[Any], has_waiters: bool) -> None:
         """If others need a budget, end its stalled streams until they hold no more than their share."""
+        # With too many blocked streams, the connection refuses new calls, which never appear as waiters.
         if (budget.is_full and has_waiters) or self._http2.has_too_many_blocked_streams:
             stalled = [(call, queue) for call, queue in self.stalled_streams() if call in budget.held]
             stalled_bytes = sum(budget.held[call] for call, _ in stalled)

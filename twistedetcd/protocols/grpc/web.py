@@ -122,7 +122,7 @@ class HTTPBridge:
         length = int(call.request.metadata(b"content-length") or 0)
         # The gateway accepts twice the size of a message, to allow for base64 and field names.
         self.content_length = length if length <= 2 * call.connection.message_bytes_max else 0
-        """The body's size, if it is paced like a gRPC message. The site itself must limit any other body."""
+        """The body's size if it is paced like a gRPC message, or 0 if the site itself must limit the body."""
         self._http_factory = http
         self._connection_transport = transport
         self._clock = clock
@@ -162,6 +162,8 @@ class HTTPBridge:
 
     def message_received(self, message: bytes) -> None:
         """Forward a chunk of the request body."""
+        # An empty chunk would end a chunked body.  Once the call is done, the rest of the body is of no use,
+        # and once the connection is lost, the protocol is ``None``.
         if message and not self._http2_call.done and self._http1_protocol is not None:
             framed = b"%x\r\n%b\r\n" % (len(message), message) if self._is_request_chunked else message
             self._http1_protocol.dataReceived(framed)
@@ -220,7 +222,7 @@ class HTTPBridge:
             return
         if self._partial_response_headers is not None:
             data = self._send_response_headers(self._partial_response_headers + data)
-        # A large body that has reserved no memory is admitted at its start, like the response to a write.
+        # A large body without a reservation cannot be postponed, so its first chunk must find space or fail.
         is_admitted = self._has_response_body_started or self._has_reservation
         needs_space = not is_admitted and len(data) >= SMALL_MESSAGE_BYTES_MAX
         if needs_space and not call.connection.response_buffers.make_space_for_response(len(data)):
@@ -267,6 +269,7 @@ class HTTPBridge:
             self.abortConnection()
             return
         self._mark_call_done()
+        # Empty trailers end the stream after any data that is still queued.
         self._http2_call.connection.http2.send_trailers(self._http2_call, b"")
 
     def abortConnection(self) -> None:
