@@ -3,9 +3,11 @@
 import subprocess
 import sys
 from importlib import import_module
+from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+import twistedetcd
 from tests.compatibility.surface import PUBLIC_MODULES, exists, recorded_lines
 from tests.tiers import extended
 from twistedetcd._moved import current_module_name
@@ -33,6 +35,20 @@ class MovedTests(SynchronousTestCase):
             module = import_module(f"twistedetcd.{name}")
             for old, new in renamed.items():
                 self.assertIs(getattr(module, new), getattr(module, old))
+
+    @extended
+    def test_every_old_module_can_be_imported_from_its_old_package(self):
+        """This needs a new process, because any earlier import of the module would hide a failure."""
+        statements = [
+            "from {} import {}".format(*f"twistedetcd.{old}".rsplit(".", 1)) for old in MOVED_MODULES
+        ]
+        subprocess.run([sys.executable, "-c", "\n".join(statements)], check=True)
+
+    def test_no_alias_hides_a_module(self):
+        package = Path(twistedetcd.__file__).parent
+        paths = [path.relative_to(package).with_suffix("") for path in package.rglob("*.py")]
+        names = [".".join(path.parts).removesuffix(".__init__") for path in paths]
+        self.assertEqual([], [name for name in names if current_module_name(name) != name])
 
     def test_unknown_module_in_a_moved_package_is_not_found(self):
         self.assertRaises(ModuleNotFoundError, import_module, "twistedetcd.ctl.nothing")

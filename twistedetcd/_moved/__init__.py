@@ -22,13 +22,31 @@ from twistedetcd._moved.members import alias_members
 from twistedetcd._moved.tables import MEMBER_RENAMES_BY_MODULE, MOVED_MODULES, RENAMES_BY_MODULE
 
 _PACKAGE_PREFIX = "twistedetcd."
+_CURRENT_BY_OLD_MODULE = dict(MOVED_MODULES)
 _MODULES_WITH_ALIASES = {*RENAMES_BY_MODULE, *MEMBER_RENAMES_BY_MODULE, *ADAPTERS_BY_MODULE}
 
 
 def current_module_name(module: str) -> str:
     """Return a module's current name; both names are relative to ``twistedetcd``."""
     package, _, last = module.rpartition(".")
-    return MOVED_MODULES.get(module) or (f"{current_module_name(package)}.{last}" if package else module)
+    return _CURRENT_BY_OLD_MODULE.get(module) or (
+        f"{current_module_name(package)}.{last}" if package else module
+    )
+
+
+def _add_names_in_moved_packages() -> None:
+    """
+    Make ``from old_package import module`` work if the module has not followed its package.
+
+    The old package is the same object as the new one, so Python looks for the module under the new name.
+    """
+    for old, new in MOVED_MODULES.items():
+        package, _, last = old.rpartition(".")
+        if package:
+            _CURRENT_BY_OLD_MODULE.setdefault(f"{current_module_name(package)}.{last}", new)
+
+
+_add_names_in_moved_packages()
 
 
 class MovedModuleFinder:
