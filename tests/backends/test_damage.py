@@ -69,7 +69,6 @@ class DamageTestsMixin:
     def test_intact_store_is_not_damaged(self):
         self.assertFalse(self.is_reported(self.content))
 
-    @extended
     def test_any_zeroed_page_is_reported_unless_it_is_free(self):
         reported = [at for at in self.offsets if self.is_reported(self.zeroed(at, self.page_bytes))]
         self.assertEqual([0, self.page_bytes], reported[:2])
@@ -220,7 +219,6 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
             error = self.error_after_library_failure(content, lmdb.CorruptedError("MDB_CORRUPTED"))
             self.assertIsInstance(error, DataDamagedError)
 
-    @extended
     def test_no_file_that_lmdb_has_written_is_damaged(self):
         random = Random(3)
         with closing(self.open(self.intact)) as backend, (self.intact / self.file_name).open("rb") as file:

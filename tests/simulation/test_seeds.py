@@ -86,6 +86,7 @@ class ReplayTests(SynchronousTestCase):
         assert outcome.transcript is not None
         return list(outcome.transcript.lines)
 
+    @quick
     def test_transcript_is_determined_by_the_seed(self) -> None:
         first = self.transcript(1)
         self.assertGreater(len(first), 100)

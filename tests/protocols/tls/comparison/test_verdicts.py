@@ -82,6 +82,10 @@ class VerdictTests(SynchronousTestCase):
     def test_every_case_is_recorded(self):
         self.assertEqual(list(all_cases()), list(read_record()))
 
+    def test_sample_of_verdicts_follows_the_record(self):
+        """It is in the quick tier, because the verdicts depend on the platform's build of OpenSSL."""
+        self.assertEqual([], self.disagreements([one for one in all_cases() if " + " not in one][::5], "C"))
+
     @extended
     def test_verdicts_follow_the_record_in_every_role(self):
         self.assertEqual([], self.disagreements([one for one in all_cases() if " + " not in one], ROLES))
