@@ -19,7 +19,7 @@ CONF_STATE = b"confState"  # server: JSON of raftpb.ConfState
 SCHEDULED_COMPACTION_KEY = b"scheduledCompactRev"  # mvcc: the last accepted compaction, a 17-byte revision
 FINISHED_COMPACTION_KEY = b"finishedCompactRev"  # mvcc: the last completed compaction, a 17-byte revision
 STORAGE_VERSION = b"storageVersion"  # server: text
-# In the bucket snap: the index of the snapshot being installed, if any, as 8 bytes big-endian.
+# snap: the index of the snapshot being installed, if any, 8 bytes big-endian
 INSTALLING_SNAPSHOT_INDEX = b"installing"
 RECORD_CHECKSUM = b"recordChecksum"  # record_checksum: local to a member, and in no snapshot or hash
 

@@ -75,7 +75,7 @@ class RequestParser:
     def _find_header_refusal(
         self, headers: list[Header], fields: Mapping[bytes, bytes], encoding: bytes
     ) -> Refusal | None:
-        """Return the first reason to refuse a request, in the order in which grpc-go checks."""
+        """Return the first reason to refuse a request, or `None`."""
         content_type = fields.get(b"content-type", b"")
         if not is_grpc_content_type(content_type):
             value_text = header_text(content_type)
