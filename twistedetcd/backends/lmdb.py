@@ -348,7 +348,7 @@ class LMDBBackend:
         try:
             with self._write_lock:
                 self._commit(batch)
-            if self._background_sync is not None:
+            if self._background_sync is not None:  # This is a bulk load, whose commits do not sync.
                 self._background_sync.after_write()
             else:
                 self._flush_drive_cache()

@@ -102,7 +102,8 @@ class ReplaceableView:
         if not self._is_closed:
             self._is_closed = True
             self._replaceable_backend.long_reads.pop(self, None)
-            self.range, self.on_ended = self._target_view.range, []  # Both would form reference cycles.
+            # Break reference cycles: `range` may be a method of this view, and a listener may refer to it.
+            self.range, self.on_ended = self._target_view.range, []
             self._close_target_view()
 
 

@@ -299,6 +299,7 @@ def subtract_intervals(intervals: Iterable[Interval], removed: Iterable[Interval
     """Return what is in ``intervals`` but not in ``removed``, in ascending order."""
     remaining = _merge(intervals)
     for first, last in removed:
+        # A part that does not exist gets a start above its end, so `_merge` drops it.
         before = [(start, min(end, first - 1)) for start, end in remaining]
         after = [(max(start, last + 1), end) for start, end in remaining]
         remaining = _merge([*before, *after])

@@ -69,11 +69,12 @@ def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id:
 
 def _chain_status(target: Target, end: ChainEnd, timelines: Sequence[Timeline]) -> ChainStatus:
     """
-    Return whether a listing has the snapshot of ``end``, the segments from there to ``end``, and a record.
+    Return whether a listing has the snapshot of ``end``, the segments from there on, and a history record.
 
     The check stops at ``end``, and not at the newest listed segment, because uploads continue during a
     listing.
     """
+    # A timeline that is not listed has no files, so its chain is broken.
     names = next((one.file_names for one in timelines if one.directory == end.directory), ())
     timeline, snapshot = Timeline(target, end.directory, names, end.last_segment), end.snapshot
     if snapshot is None or snapshot not in timeline.present_snapshots:

@@ -199,11 +199,10 @@ def describe_rivals(situation: Situation) -> str:
     return "".join(sentences + [f". This member's history {describe_extent(one)}" for one in own])
 
 
-def _is_choice_damaged(loss: Situation) -> bool:
-    """Return whether a record of ``backup keep`` is damaged, so that the operator must choose again."""
-    return bool(loss.restorable) and any(
-        name.startswith(KEEP_PREFIX) for name in loss.target.damaged_restores
-    )
+def _is_choice_damaged(situation: Situation) -> bool:
+    """Return whether a record of ``backup keep`` is damaged, and the operator has a history to choose."""
+    is_damaged = any(name.startswith(KEEP_PREFIX) for name in situation.target.damaged_restores)
+    return is_damaged and bool(situation.restorable)
 
 
 def describe_choice(config: Config, loss: Situation) -> str:

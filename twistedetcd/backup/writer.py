@@ -329,9 +329,10 @@ class TimelineWriter:
         """Write the `FORMAT_MARKER_FILE` unless it exists.  No file of a timeline is ever replaced."""
         if not self._has_format_marker:
             try:
-                with suppress(BackupError):  # It cannot be decrypted, but only its presence matters.
+                with suppress(BackupError):  # Even if it cannot be decrypted, it exists.
                     list(self._backup_target.read(self.directory + FORMAT_MARKER_FILE))
             except FileNotFoundError:
+                # The content is an empty segment, whose format makes release 0.2.0 refuse the timeline.
                 self._upload_file(self.directory + FORMAT_MARKER_FILE, encode_segment(Segment(0)))
             self._has_format_marker = True
 
@@ -464,7 +465,7 @@ class TimelineWriter:
         Args:
             is_removed: Returns whether the member with a hexadecimal ID was removed from the cluster.
             now_ms: The member's wall clock.
-            verified: A snapshot that was just read back.  Any other is read before anything is deleted.
+            verified: A snapshot that was just read back.  If it is the newest, it is not read again.
         """
         directory = self.directory
         cluster_directory = directory.partition("/")[0] + "/"

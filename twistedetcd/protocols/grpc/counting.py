@@ -119,12 +119,11 @@ class CallCounters:
     def totals(self) -> dict[Hashable, CallTotals]:
         """Return the current totals by label."""
         # The calls in flight are counted only here, so that no call pays for a gauge.
-        running = Counter(
-            id(call.request.calls) for port in self.active_call_getters for call in port() if not call.done
-        )
+        active_calls = (call for get_calls in self.active_call_getters for call in get_calls())
+        running_by_counts = Counter(call.request.calls for call in active_calls if not call.done)
         return {
-            label: _compute_call_totals(calls, running[id(calls)])
-            for label, calls in self._call_counts_by_label.items()
+            label: _compute_call_totals(counts, running_by_counts[counts])
+            for label, counts in self._call_counts_by_label.items()
         }
 
 

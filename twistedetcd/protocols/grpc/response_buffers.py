@@ -172,6 +172,8 @@ class PortResponseBuffers:
         """
         Add up the unread responses, and end stalled streams and connections if there are too many.
 
+        Above the limit, this also lowers `connection_bytes_max`.
+
         Args:
             connections: The gRPC connections.
             http1_backlogs: The unread output of the HTTP/1.1 connections.
