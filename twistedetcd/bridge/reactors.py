@@ -17,6 +17,7 @@ from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.selectreactor import SelectReactor
 from twisted.python.failure import Failure
 from zope.interface import implementer
+from zope.interface.ro import C3  # type: ignore[attr-defined]
 
 from twistedetcd.bridge.green import green_thread_library
 from twistedetcd.util.logger import Logger
@@ -30,6 +31,10 @@ else:
 _reactor_log = Logger()
 _WAIT_SECONDS_MAX = 0.5
 """Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it."""
+
+# zope.interface loads this setting at the first TLS connection of a process, and raises RuntimeError if two
+# threads do so at once, such as a client's and an embedded member's.  So load it before they exist.
+getattr(C3, "WARN_BAD_IRO", None)
 
 
 @implementer(IReadDescriptor)

@@ -282,6 +282,20 @@ class DroppedClientTests(ServerMixin, TestCase):
         await deferLater(reactor, 0)
 
 
+class FirstConnectionTests(SynchronousTestCase):
+    def test_no_lazy_setting_of_zope_interface_is_left_for_two_reactor_threads_to_read_at_once(self):
+        """Each is a descriptor that replaces itself with its value, and fails in the slower thread."""
+        program = """
+            from zope.interface.ro import C3
+            import twistedetcd.bridge.reactors
+
+            names = [name for name in vars(C3) if name.endswith("_IRO") and not name.startswith("ORIG_")]
+            print([name for name in names if hasattr(vars(C3)[name], "__get__")])
+        """
+        output = subprocess.check_output([sys.executable, "-c", dedent(program)], env=ENVIRONMENT, text=True)
+        self.assertEqual("[]\n", output)
+
+
 class WorkingDirectoryTests(SynchronousTestCase):
     def test_client_finds_its_certificates_after_the_working_directory_changes(self):
         url, directory = "https://127.0.0.1:0", self.mktemp()
