@@ -31,7 +31,7 @@ quick = Tier("quick", "make test")
 """
 Needs only the ``dev`` extra: no other program, no git history, and nothing beside the checkout.
 
-So that ``make test`` takes under two minutes on two cores, a quick test uses at most about 0.1 s of CPU
+So that ``make test`` takes about two minutes on two cores, a quick test uses at most about 0.1 s of CPU
 time.  The exceptions are the three real members, the conformance suites, a sample of each simulation, and
 tests of what differs between platforms, because ``make test-platforms`` runs only this tier.
 No quick test uses Hypothesis, whose first use costs each worker several seconds.
