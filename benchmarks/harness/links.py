@@ -80,7 +80,12 @@ class Network:
             command = [sys.executable, "-I", link_carrier.__file__, *map(str, devices)]
             self._carrier = resources.enter_context(
                 subprocess.Popen(
-                    command, pass_fds=devices, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+                    command,
+                    pass_fds=devices,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                    process_group=0,  # Ctrl-C must not reach it. It exits when its input ends.
                 )
             )
             self._resources = resources.pop_all()

@@ -52,6 +52,9 @@ class NetworkTests(SynchronousTestCase):
         self.network.measure_round_trip(1, 2, seconds=0)
         self.assertEqual([True, True, False], [self.network.received_bytes(host) > 0 for host in (1, 2, 3)])
 
+    def test_carrier_is_outside_the_process_group_that_ctrl_c_interrupts(self):
+        self.assertNotEqual(os.getpgrp(), os.getpgid(self.network._carrier.pid))
+
     def test_thread_returns_to_its_own_namespace_after_an_error(self):
         before = os.readlink("/proc/thread-self/ns/net")
         with self.assertRaises(KeyError), self.network.inside(1):
