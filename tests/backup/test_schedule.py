@@ -257,6 +257,15 @@ class WriterTests(FilesCase):
             self.assertRaises(OSError, writer.add_segment, Segment(files.index + 1))
         self.assertEqual(1, len(writer._state.unconfirmed_segments))
 
+    def test_only_the_latest_failed_uploads_are_noted(self):
+        files, writer = self.writer_with_two_snapshots()
+        self.patch(self.target, "write", Mock(side_effect=OSError))
+        firsts = range(files.index + 1, files.index + 101)
+        for first in firsts:
+            self.assertRaises(OSError, writer.add_segment, Segment(first))
+        noted = [file.first_index for file in writer._state.unconfirmed_segments]
+        self.assertEqual(list(firsts[-64:]), noted)
+
     def test_records_are_numbered_consecutively(self):
         names = self.new().log("p").record().record().record().timeline.record_names
         self.assertEqual(["000001", "000002", "000003"], [name.split("-")[1] for name in names])

@@ -66,6 +66,12 @@ from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COM
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
 UNCONFIRMED_SEGMENTS_MAX = 64
+"""
+Bounds the state file while the target refuses writes, when each restart can add the name of another attempt.
+
+An upload that was abandoned so many attempts ago is unlikely to complete.  If it does, it is taken for
+another copy's, and the member continues in a new timeline.
+"""
 
 
 class LogPosition(NamedTuple):
