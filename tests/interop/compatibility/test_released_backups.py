@@ -14,6 +14,7 @@ from tests.interop.backups.test_snapshot import SNAPSHOT
 from tests.interop.fork_server import ROOT
 from tests.interop.releases import (
     EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
     FIFTH_RELEASE,
     LINK,
     NINTH_RELEASE,
@@ -77,6 +78,9 @@ class SingleMemberTests(SynchronousTestCase):
 
     def test_encrypted_backup_of_0_9_0_is_restored(self):
         self.assert_encrypted_backup_is_restored(TENTH_RELEASE)
+
+    def test_encrypted_backup_of_0_10_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(ELEVENTH_RELEASE)
 
     def assert_encrypted_backup_is_restored(self, release):
         target = Path(self.mktemp()).absolute()

@@ -11,6 +11,7 @@ from tests.interop.clusters import FAST_ELECTIONS, Load
 from tests.interop.fork_server import ROOT
 from tests.interop.releases import (
     EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     LINK,
@@ -285,6 +286,7 @@ class EighthReleaseTests(RollbackMixin, UpgradeCase):
     release = EIGHTH_RELEASE
 
 
+@if_long
 class NinthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.8.0."""
 
@@ -295,3 +297,9 @@ class TenthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.9.0."""
 
     release = TENTH_RELEASE
+
+
+class EleventhReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.10.0."""
+
+    release = ELEVENTH_RELEASE
