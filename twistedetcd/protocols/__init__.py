@@ -4,6 +4,7 @@ HTTP/1.1, HTTP/2, gRPC and TLS for any Twisted application; see ``docs/grpc.md``
 - ``http2``, ``grpc``: protocol state machines without I/O.  Every request passes through their receive loops.
 - ``http1``, ``tls``: extensions of `twisted.web` and of Twisted's TLS support.
 - ``port``, ``connection``, ``timeouts``: the Twisted factory and protocols that drive them.
+- ``port_memory``: which responses of a port wait for memory, and which are ended.
 - ``turn``, ``writing``, ``yielding``: batching per reactor iteration (a "turn") and latency optimizations.
 
 This package must not import Raft or etcd-specific code.

@@ -28,11 +28,11 @@ from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.http1.channel import report_to_port
-from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
+from twistedetcd.protocols.http1.connections import IdleConnections
 from twistedetcd.protocols.http1.lifecycle import PortConnections
-from twistedetcd.protocols.http1.reservations import Reservations
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
+from twistedetcd.protocols.port_memory import PortMemory
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
@@ -223,13 +223,14 @@ class ClientPortFactory(Factory):
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
         self.idle_connections = IdleConnections(clock)
-        self.blocked_connections = BlockedConnections(self._resume_paused_timeout_checks, self.counters)
         self._timeout_check_timer = Timer(clock)
         self._are_timeout_checks_paused = False
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
         self.buffers = grpc.PortBuffers()
-        self.reservations = Reservations(self.buffers.responses, self._resume_paused_timeout_checks)
+        self._memory = PortMemory(self.buffers.responses, self._resume_paused_timeout_checks, self.counters)
+        self.blocked_connections = self._memory.blocked
+        self.reservations = self._memory.reservations
 
     def share_connection_limit(self, other: ClientPortFactory) -> None:
         """Make both ports count and evict each other's connections.  Call it before this one listens."""
@@ -297,13 +298,10 @@ class ClientPortFactory(Factory):
 
     def stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
-        is_unused = not self._is_listening and not self.connections and not self._has_http1_responses()
+        is_unused = not self._is_listening and not self.connections and not self._memory.has_http1_responses
         if is_unused and self._timeout_check_timer.is_pending:
             self._timeout_check_timer.stop()
             self._are_timeout_checks_paused = True  # a draining HTTP/1.1 connection may need them again
-
-    def _has_http1_responses(self) -> bool:
-        return bool(self.blocked_connections or self.reservations)
 
     def _resume_timeout_checks(self, connection: GRPCProtocol) -> None:
         self._timeout_scheduler.resume_timeout_checks(connection)
@@ -315,30 +313,22 @@ class ClientPortFactory(Factory):
 
     def _repeat_timeout_checks(self) -> None:
         self._are_timeout_checks_paused = False
-        self._timeout_check_timer.repeat(CHECK_INTERVAL_SECONDS, self._check_connection_timeouts)
+        self._timeout_check_timer.repeat(CHECK_INTERVAL_SECONDS, self._check_memory_and_timeouts)
 
     def _end_timeout_check_pause(self) -> None:
         self._repeat_timeout_checks()
-        self._check_connection_timeouts()
+        self._check_memory_and_timeouts()
 
-    def _check_connection_timeouts(self) -> None:
+    def _check_memory_and_timeouts(self) -> None:
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
-        backlogs = self.blocked_connections.measure(now)
-        try:
-            grpc_buffers = [connection.grpc.response_buffers for connection in awake]
-            self.buffers.responses.check(grpc_buffers, backlogs, self.reservations.waiting_bytes)
-        except Exception:  # the stream has ended nevertheless
-            self._log.failure("handler failed when its stalled stream was ended")
+        self._memory.check(now, [connection.grpc.response_buffers for connection in awake])
         for connection in awake:
-            connection.grpc.response_buffers.unread_bytes_max = self.buffers.responses.connection_bytes_max
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)
-        if self.reservations:
-            self.reservations.on_check(any(one.grpc.response_buffers.has_waiters for one in awake))
-        if not awake and not self._has_http1_responses():
+        if not awake and not self._memory.has_http1_responses:
             self._are_timeout_checks_paused = True
             seconds = self._timeout_scheduler.seconds_until_next_deadline()
             self._timeout_check_timer.start(seconds, self._end_timeout_check_pause)

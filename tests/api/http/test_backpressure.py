@@ -15,8 +15,8 @@ from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
 from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX
-from twistedetcd.protocols.http1.reservations import ENCODING_FACTOR
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.port_memory import ENCODING_FACTOR
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.turn import Turn
 

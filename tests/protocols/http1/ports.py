@@ -20,6 +20,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET
 
 from tests.protocols.tls.support import TLSCase
+from twistedetcd.protocols import port_memory
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http1 import connections
@@ -174,7 +175,7 @@ class PortCase(TLSCase):
         self.sockets: list[FakeSocket] = []
         self.descriptors_left = 1000
         """What the rest of the process leaves to the port's connections."""
-        self.patch(connections, "count_undelivered_bytes", count_undelivered_bytes)
+        self.patch(port_memory, "count_undelivered_bytes", count_undelivered_bytes)
         self.patch(connections, "count_free_descriptors", lambda _, enough: min(enough, self.count_free()))
         policy = RequestBodyPolicy(
             (b"/call", b"/stream"), BODY_BYTES_MAX, lambda path: path == b"/stream", "--limit"

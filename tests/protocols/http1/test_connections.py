@@ -25,13 +25,13 @@ from tests.protocols.http1.ports import (
 from twistedetcd.peers import port as peer_port
 from twistedetcd.protocols import linger
 from twistedetcd.protocols.grpc import response_buffers
-from twistedetcd.protocols.grpc.response_buffers import UNSENT_RESPONSE_SECONDS
 from twistedetcd.protocols.http1 import connections
 from twistedetcd.protocols.http1.channel import HEADER_BYTES_MAX, HEADERS_MAX
 from twistedetcd.protocols.http1.connections import DESCRIPTOR_CHECK_SECONDS, count_evictions
 from twistedetcd.protocols.http1.lifecycle import REQUEST_STALL_SECONDS
 from twistedetcd.protocols.http1.site import BodyLimitingSite
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.port_memory import UNSENT_RESPONSE_SECONDS
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_limit import LogLimiter
 

@@ -13,10 +13,9 @@ from tests.protocols.http1.ports import (
 )
 from tests.state_table import read_state_table
 from twistedetcd.protocols.grpc import response_buffers
-from twistedetcd.protocols.grpc.response_buffers import UNSENT_RESPONSE_SECONDS
-from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1 import lifecycle
 from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX, REQUEST_STALL_SECONDS, State
+from twistedetcd.protocols.port_memory import UNSENT_RESPONSE_SECONDS, Reservation
 
 TABLE = read_state_table(lifecycle, State)
 REQUESTS = {

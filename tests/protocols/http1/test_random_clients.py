@@ -18,8 +18,8 @@ from tests.protocols.http1.ports import (
 )
 from tests.tiers import LONG, extended
 from twistedetcd.protocols.grpc import response_buffers
-from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.lifecycle import REQUEST_STALL_SECONDS, Lifecycle, State
+from twistedetcd.protocols.port_memory import Reservation
 from twistedetcd.protocols.writing import measure_send_buffer
 
 SEEDS = 100 if LONG else 4

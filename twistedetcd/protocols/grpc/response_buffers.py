@@ -7,8 +7,8 @@ Bounds the memory of responses that clients have not read, without I/O.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any, Protocol, TypeVar
 
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.grpc.counting import CallCounters
@@ -48,12 +48,6 @@ A stream has stalled after three seconds, which lets a waiting read meet etcdctl
 
 Checks are counted instead of seconds, so that a pause of the server is not blamed on its clients.
 """
-UNSENT_RESPONSE_SECONDS = 60.0
-"""
-After this long, a port at its limits may end an HTTP/1.1 response even if its client is still reading.
-
-A transport frees a response only as a whole, so slow readers could otherwise hold any amount of memory.
-"""
 LARGE_BACKLOG_BYTES = 1 << 20
 """Streams that hold more are ended first. A paused watch or snapshot download usually holds less."""
 PROTECTED_BACKLOG_BYTES_MAX = 32 * 1024
@@ -61,46 +55,26 @@ PROTECTED_BACKLOG_BYTES_MAX = 32 * 1024
 STALLED_ERROR_MESSAGE = "grpc: the client stopped reading this stream, and the server needed its memory"
 
 
-class ConnectionBacklog:
-    """
-    The unread output of an HTTP/1.1 connection.  It competes for a port's memory like a stream and its queue.
-
-    Attributes:
-        end: Closes the connection and frees the memory.
-        bytes: The memory that the output holds.
-        stalled_checks: The number of consecutive stall checks before which nothing was sent.
-    """
-
-    done = False  # It may be a keep-alive stream; see `PROTECTED_BACKLOG_BYTES_MAX`.
-
-    def __init__(self, end: Callable[[], None]) -> None:
-        self.end = end
-        self.bytes = self.stalled_checks = self._sent_bytes = self._checks = 0
+class Stream(Protocol):
+    """A call, or an HTTP/1.1 connection."""
 
     @property
-    def may_be_ended(self) -> bool:
-        """Whether its client has stalled, or has been reading for too long."""
-        return (
-            self.stalled_checks >= STALLED_CHECKS_MIN
-            or self._checks * STALL_CHECK_SECONDS > UNSENT_RESPONSE_SECONDS
-        )
-
-    def update(self, held_bytes: int, sent_bytes: int, is_stall_check: bool) -> None:
-        """Record the size of the send buffer, and a count that changes whenever its client reads."""
-        if is_stall_check:
-            self._checks += 1
-        if sent_bytes != self._sent_bytes:
-            self.stalled_checks = 0
-        elif is_stall_check:
-            self.stalled_checks += 1
-        self.bytes, self._sent_bytes = held_bytes, sent_bytes
+    def done(self) -> bool:
+        """Whether all of its responses are queued."""
 
 
-_Stream = TypeVar("_Stream", bound=Call | ConnectionBacklog)
+class UnreadOutput(Protocol):
+    """What a `Stream` holds, and for how many stall checks its client has not read."""
+
+    bytes: int
+    stalled_checks: int
+
+
+_Stream = TypeVar("_Stream", bound=Stream)
 
 
 def choose_streams_to_end(
-    streams: Iterable[tuple[_Stream, SendQueue | ConnectionBacklog]], excess_bytes: int
+    streams: Iterable[tuple[_Stream, UnreadOutput]], excess_bytes: int
 ) -> list[_Stream]:
     """
     Return which stalled streams to end to free ``excess_bytes``.
@@ -122,26 +96,13 @@ def choose_streams_to_end(
 
 def _end_stalled_streams(streams: Iterable[tuple[Call, SendQueue]], excess_bytes: int) -> None:
     for call in choose_streams_to_end(streams, excess_bytes):
-        _end_stalled_call(call)
+        end_and_count_stalled_call(call)
 
 
-def _end_stalled_call(call: Call) -> None:
+def end_and_count_stalled_call(call: Call) -> None:
+    """End a call whose memory is needed, and count that as a refusal."""
     call.connection.counters.record_refusal("stalled_streams")
     call.connection.end_stalled_call(call)
-
-
-def _end_stalled_readers(
-    connections: Sequence[ResponseBuffers], http1_backlogs: Sequence[ConnectionBacklog], excess_bytes: int
-) -> None:
-    """Free memory of a whole port, for which gRPC streams and HTTP/1.1 connections compete alike."""
-    stalled: list[tuple[Call | ConnectionBacklog, SendQueue | ConnectionBacklog]]
-    stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-    stalled += [(one, one) for one in http1_backlogs if one.may_be_ended]  # It is both stream and queue.
-    for stream in choose_streams_to_end(stalled, excess_bytes):
-        if isinstance(stream, ConnectionBacklog):
-            stream.end()
-        else:
-            _end_stalled_call(stream)
 
 
 def is_ordinary(length: int) -> bool:
@@ -151,61 +112,36 @@ def is_ordinary(length: int) -> bool:
 
 class PortResponseBuffers:
     """
-    The limit that the `ResponseBuffers` of a port's connections share.
+    What the `ResponseBuffers` of a port's connections share; `twistedetcd.protocols.port_memory` checks it.
 
     Attributes:
-        budget: What each connection held at the last `check`, plus the very large responses admitted since.
+        budget: What each connection held at the last check, plus the very large responses admitted since.
         connection_bytes_max: The current `ResponseBuffers.unread_bytes_max` of each connection.
     """
 
     def __init__(self) -> None:
-        # Only `check` frees anything, so there is no limit for an owner that never calls it.
+        # Only a check frees anything, so there is no limit for an owner that never makes one.
         self.budget: Budget[Hashable] = Budget(sys.maxsize)
         self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
-    def check(
-        self,
-        connections: Sequence[ResponseBuffers],
-        http1_backlogs: Sequence[ConnectionBacklog] = (),
-        http1_waiting_bytes: int = 0,
-    ) -> None:
-        """
-        Add up the unread responses, and end stalled streams and connections if there are too many.
+    def begin_count(self) -> Budget[Hashable]:
+        """Replace the budget with an empty one, and return it for a check to fill."""
+        self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
+        return self.budget
 
-        Above the limit, this also lowers `connection_bytes_max`.
-
-        Args:
-            connections: The gRPC connections.
-            http1_backlogs: The unread output of the HTTP/1.1 connections.
-            http1_waiting_bytes: The memory that the waiting HTTP/1.1 reads need, which is freed all at once.
-                Each read takes long to encode, so making space for one at a time would take minutes.
-        """
-        budget = self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
-        for connection in connections:
-            budget.hold(connection, connection.unread_response_bytes())
-        for backlog in http1_backlogs:
-            budget.hold(backlog, backlog.bytes)
-        if budget.is_full:  # The largest response does not count, because one alone may exceed the limit.
-            budget.limit_bytes += max(
-                [connection.largest_backlog_bytes() for connection in connections]
-                + [backlog.bytes for backlog in http1_backlogs]
-            )
-        excess_bytes = budget.used_bytes - budget.limit_bytes
-        # A read that is being executed again keeps its place in the budget, but adds nothing to the excess.
-        for connection in connections:
-            self.admit(connection, connection.resumed_read_bytes)
-        if excess_bytes <= 0:
-            self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
-        else:
+    def on_counted(self, is_overloaded: bool) -> None:
+        """Lower each connection's budget while the port exceeds its limit."""
+        if is_overloaded:
             self.connection_bytes_max = OVERLOAD_CONNECTION_UNREAD_MAX
-            _end_stalled_readers(connections, http1_backlogs, excess_bytes + http1_waiting_bytes)
+        else:
+            self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
     def has_space(self, length: int) -> bool:
         """Return whether a response fits."""
         return is_ordinary(length) or not self.budget.is_full
 
     def admit(self, connection: Hashable, length: int) -> None:
-        """Count a response before the next `check`, so that not all connections take the same free space."""
+        """Count a response before the next check, so that not all connections take the same free space."""
         if length > OVERLOAD_CONNECTION_UNREAD_MAX:
             self.budget.hold(connection, self.budget.held.get(connection, 0) + length)
 

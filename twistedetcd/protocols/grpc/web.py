@@ -8,7 +8,6 @@ size limits and timeouts apply. Bodies stream in both directions.
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum
 from typing import Any
 
 from twisted.internet.error import ConnectionDone, ConnectionLost
@@ -28,6 +27,7 @@ from twistedetcd.protocols.grpc import server
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX
 from twistedetcd.protocols.http2.framing import ErrorCode
 from twistedetcd.protocols.http2.hpack import Header, encode
+from twistedetcd.protocols.port_memory import Reservation
 
 _NON_GRPC_HTTP_STATUS = b"415"  # the status that only a request with another content-type is refused with
 _CONNECTION_SPECIFIC_HEADERS = {
@@ -38,14 +38,6 @@ _CONNECTION_SPECIFIC_HEADERS = {
     b"upgrade",
 }
 """Fields that HTTP/2 does not have (RFC 9113, 8.2.2)."""
-
-
-class Reservation(Enum):
-    """The result of reserving memory for a response, as with `HTTPBridge.reserve`."""
-
-    MADE = "send the response"
-    POSTPONED = "discard the response; it will be produced again"
-    REFUSED = "discard the response, and fail the call"
 
 
 class Connection(server.Connection):

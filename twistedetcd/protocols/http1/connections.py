@@ -1,5 +1,5 @@
 """
-The HTTP/1.1 connections that a port may close at its limits: idle ones, and those with unread responses.
+The idle HTTP/1.1 connections, which a port may close when it is short of slots or file descriptors.
 
 The table in `twistedetcd.protocols.http1.lifecycle` says which connection is in which set.
 """
@@ -7,19 +7,13 @@ The table in `twistedetcd.protocols.http1.lifecycle` says which connection is in
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection
-from functools import partial
+from collections.abc import Collection
 from typing import Any, Protocol
 
 from twisted.internet.interfaces import IReactorTime
 
-from twistedetcd.protocols.grpc.counting import CallCounters
-from twistedetcd.protocols.grpc.response_buffers import (
-    STALL_CHECK_SECONDS,
-    UNSENT_RESPONSE_SECONDS,
-    ConnectionBacklog,
-)
-from twistedetcd.protocols.kernel import count_free_descriptors, count_undelivered_bytes
+from twistedetcd.protocols.kernel import count_free_descriptors
+from twistedetcd.protocols.port_memory import UNSENT_RESPONSE_SECONDS
 from twistedetcd.protocols.writing import (
     close_socket_now,
     has_pending_io,
@@ -65,13 +59,6 @@ class Connection(Protocol):
 
     def loseConnection(self) -> None:
         """Close the connection after its buffered output."""
-
-
-class ServedConnection(Connection, Protocol):
-    """A connection that is known to use HTTP/1.1."""
-
-    def abortConnection(self) -> None:
-        """Reset the connection."""
 
 
 class IdleConnections:
@@ -184,48 +171,3 @@ class IdleConnections:
                 reset_socket_now(connection.transport)
                 return True
         return False
-
-
-class BlockedConnections:
-    """
-    The connections of a port whose send buffer is full.
-
-    Args:
-        on_blocked: Called when one is added.  The owner must then call `measure` regularly.
-        counters: Counts the connections that are ended for their memory.
-    """
-
-    def __init__(self, on_blocked: Callable[[], None], counters: CallCounters) -> None:
-        self._on_blocked = on_blocked
-        self._counters = counters
-        self._backlogs: dict[ServedConnection, ConnectionBacklog] = {}
-        self._next_stall_check_at = 0.0
-
-    def __len__(self) -> int:
-        return len(self._backlogs)
-
-    def add(self, connection: ServedConnection) -> None:
-        """Record that a connection's send buffer is full."""
-        if connection not in self._backlogs:
-            self._backlogs[connection] = ConnectionBacklog(partial(self._end, connection))
-            self._on_blocked()
-
-    def _end(self, connection: ServedConnection) -> None:
-        self._counters.record_refusal("stalled_streams")
-        connection.abortConnection()
-
-    def discard(self, connection: ServedConnection) -> None:
-        """Record that a connection has sent its buffer, or is closed."""
-        self._backlogs.pop(connection, None)
-
-    def measure(self, now: float) -> list[ConnectionBacklog]:
-        """Return what each connection holds, and for how long its client has not read."""
-        is_stall_check = now >= self._next_stall_check_at
-        if is_stall_check:
-            self._next_stall_check_at = now + STALL_CHECK_SECONDS
-        for connection, backlog in self._backlogs.items():
-            held_bytes, sent_bytes = measure_send_buffer(connection.transport)
-            # Linux asks for more only when a third of its own buffer is free, which may be megabytes.
-            delivered_bytes = sent_bytes - count_undelivered_bytes(connection.transport)
-            backlog.update(held_bytes, delivered_bytes, is_stall_check)
-        return list(self._backlogs.values())

@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.web.http import RESPONSES, datetimeToString
 
-from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.lifecycle import Lifecycle, State
+from twistedetcd.protocols.port_memory import Reservation
 
 HEADER_CACHE_ENTRIES_MAX = 1000
 """The number of entries at which the cache is cleared."""

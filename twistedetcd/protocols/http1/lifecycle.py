@@ -59,7 +59,7 @@ output, or *reset* without it.
 9. Only if none is idle, and its last response is still unsent after a minute. Otherwise clients that never
    read would keep their slots forever. An idle connection with a little unsent output counts too.
 10. Only a connection whose send buffer is full holds memory worth freeing, and it is ended only if its client
-    has stalled; see `twistedetcd.protocols.grpc.response_buffers`. After an orderly close instead of a reset,
+    has stalled; see `twistedetcd.protocols.port_memory`. After an orderly close instead of a reset,
     a truncated response without a length would look complete.
 11. Its last response is sent first. Under TLS and on the peer port, a half-close ends the connection at once
     in every state.
@@ -71,7 +71,7 @@ output, or *reset* without it.
 14. Buffered output is sent first. The port's owner resets what is still open after a request timeout.
 15. A request whose first line has arrived gets its response, with ``Connection: close``, also if the
     connection is blocked meanwhile. Pipelined requests are not started.
-16. A read with a large response waits for space; see `twistedetcd.protocols.http1.reservations`. So does
+16. A read with a large response waits for space; see `twistedetcd.protocols.port_memory`. So does
     one over a WebSocket. Once a response has begun, such as that of a watch, rule 10 applies.
 """
 
@@ -86,10 +86,10 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.tcp import Connection
 from twisted.protocols.policies import ProtocolWrapper
 
-from twistedetcd.protocols.grpc.web import HTTPBridge, Reservation
-from twistedetcd.protocols.http1.connections import BlockedConnections, IdleConnections
-from twistedetcd.protocols.http1.reservations import Reservations
+from twistedetcd.protocols.grpc.web import HTTPBridge
+from twistedetcd.protocols.http1.connections import IdleConnections
 from twistedetcd.protocols.linger import LingeringClose
+from twistedetcd.protocols.port_memory import BlockedConnections, Reservation, Reservations
 from twistedetcd.util.timer import Timer
 
 PIPELINED_BYTES_MAX = 64 * 1024

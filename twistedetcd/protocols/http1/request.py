@@ -19,10 +19,10 @@ from twisted.python.failure import Failure
 from twisted.web.server import Request as SiteRequest
 
 from twistedetcd.errors import Code
-from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http1.header_cache import HeaderCacheEntry, RequestHandler
 from twistedetcd.protocols.http1.lifecycle import Lifecycle
 from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
+from twistedetcd.protocols.port_memory import Reservation
 from twistedetcd.util.timer import Timer
 
 IGNORED_BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection

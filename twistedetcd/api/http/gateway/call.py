@@ -23,8 +23,8 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.responses import response_parser
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, UNREAD_LIMIT_ERROR_MESSAGE, Request
 from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS, CallCounters
-from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http2.hpack import Header
+from twistedetcd.protocols.port_memory import Reservation
 
 HTTP_STATUS_BY_GRPC_CODE = {
     Code.CANCELLED: 499,

@@ -1,14 +1,16 @@
 """Large reads wait for a port's memory, in order, and nothing else waits for them."""
 
+from unittest.mock import Mock
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols import client as grpc
 from tests.protocols.http1.ports import CALL, HUGE_BYTES, LAST_CALL, STALL_SECONDS, PortCase
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers
-from twistedetcd.protocols.grpc.web import Reservation
-from twistedetcd.protocols.http1.reservations import ENCODING_FACTOR, Reservations
+from twistedetcd.protocols.port_memory import ENCODING_FACTOR, PortMemory, Reservation
 
 
 class Connection:
@@ -24,14 +26,16 @@ class ReservationTests(SynchronousTestCase):
     def setUp(self):
         self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", ENCODING_FACTOR * HUGE_BYTES)
         self.buffers = PortResponseBuffers()
-        self.reservations = Reservations(self.buffers, lambda: None)
+        self.memory = PortMemory(self.buffers, lambda: None, CallCounters())
+        self.reservations = self.memory.reservations
         self.repeated = []
         self.check()
         self.first = self.read()
 
     def check(self, has_waiting_grpc_calls=False):
-        self.buffers.check([])
-        self.reservations.on_check(has_waiting_grpc_calls)
+        connection = Mock(resumed_read_bytes=0, has_waiters=has_waiting_grpc_calls)
+        connection.unread_response_bytes.return_value = 0
+        self.memory.check(0, [connection])
 
     def read(self):
         connection = Connection()
@@ -46,7 +50,7 @@ class ReservationTests(SynchronousTestCase):
     def test_reads_are_repeated_in_order_and_a_new_one_does_not_overtake_them(self):
         second = self.read()
         self.reservations.discard(self.first)
-        self.buffers.check([])
+        self.buffers.budget.release(self.reservations)
         third = self.read()
         self.assertFalse(third.is_reserved)
         self.check()
@@ -82,7 +86,7 @@ class ReservationTests(SynchronousTestCase):
             self.check(has_waiting_grpc_calls=True)
             took_space.append(self.buffers.budget.is_full)
             holder = self.repeated[-1] if self.repeated else holder
-        self.assertEqual([False, True, False, True], took_space)
+        self.assertEqual([True, False, True, False], took_space)
 
     def test_handler_that_fails_when_it_is_repeated_costs_only_its_own_connection(self):
         broken = Connection()
