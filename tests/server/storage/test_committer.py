@@ -7,7 +7,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import MemberHarness, RecordingBackend, Writer
-from twistedetcd.errors import BackendError
+from twistedetcd.errors import BackendError, StoppedError
 from twistedetcd.mvcc import write_buffer as pending_module
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.schema import CONSISTENT_INDEX, META
@@ -17,8 +17,8 @@ from twistedetcd.server.storage.committer import BackendActivity, BatchLimits, C
 BUCKET = b"b"
 
 
-class CommitterTests(SynchronousTestCase):
-    """When batches are sealed, and when their waiters are notified."""
+class CommitterCase(SynchronousTestCase):
+    """A committer whose batches are full at three writes."""
 
     def setUp(self) -> None:
         self.clock, self.writer = Clock(), Writer()
@@ -51,6 +51,10 @@ class CommitterTests(SynchronousTestCase):
     def written(self) -> list[list[bytes]]:
         """The keys of each batch in the backend."""
         return [sorted(batch[BUCKET]) for batch in self.backend.batches]
+
+
+class CommitterTests(CommitterCase):
+    """When batches are sealed, and when their waiters are notified."""
 
     def test_nonempty_batch_is_committed_at_each_interval(self) -> None:
         self.committer.start()
@@ -157,7 +161,7 @@ class CommitterTests(SynchronousTestCase):
         self.successResultOf(self.committer.flush())
         self.assertEqual([[b"a"]], self.written)
 
-    def test_backend_error_fails_all_waiters_and_prevents_later_commits(self) -> None:
+    def test_backend_error_is_reported_once_and_stops_all_waiters_and_later_commits(self) -> None:
         self.committer.start()
         self.writer.holding = True
         self.put(b"a")
@@ -170,7 +174,7 @@ class CommitterTests(SynchronousTestCase):
         [failure] = self.failures
         failure.trap(BackendError)
         for waiting in (first, second, self.committer.flush()):
-            self.failureResultOf(waiting, BackendError)
+            self.failureResultOf(waiting, StoppedError)
         self.clock.pump([0.1] * 3)
         self.successResultOf(self.committer.stop())
         self.assertEqual([], self.written)
@@ -204,8 +208,8 @@ class CommitterTests(SynchronousTestCase):
             first = self.committer.flush()
             self.put(b"b")
             second = self.committer.flush()
-            self.committer.abort(Failure(ZeroDivisionError()))
-            self.failureResultOf(second, ZeroDivisionError)
+            self.committer.abort()
+            self.failureResultOf(second, StoppedError)
             stopped = self.committer.stop()
             self.assertNoResult(stopped)
             self.backend.error = error
@@ -214,7 +218,7 @@ class CommitterTests(SynchronousTestCase):
             if error is None:
                 self.successResultOf(first)
             else:
-                self.failureResultOf(first, BackendError)
+                self.failureResultOf(first, StoppedError)
             self.assertEqual([], self.writer.held)
 
 

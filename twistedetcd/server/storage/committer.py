@@ -3,12 +3,48 @@ Commits buffered writes to the backend in the background, one batch at a time.
 
 The consistent index is added to a batch when it is sealed, never later. After a crash the WAL is replayed
 from that index, so every entry is applied exactly once.
+
+The committer is in one of these states, and only this module changes it:
+
+- ``IDLE``: No commit is in flight, and one may begin.
+- ``COMMITTING``: The writer thread has the sealed batch. New writes go to the open batch.
+- ``PAUSING``: Likewise, and `Committer.flush_and_pause` waits for this commit.
+- ``PAUSED``: No commit is in flight, and none begins, so the store may be switched.
+- ``ABORTING``: A commit is in flight, and it is the last.
+- ``ABORTED``: No commit is in flight, and none will begin. A stop ends here too.
+
+The table shows what each event does while the open batch has writes, for the reason with that number. A call
+that ``waits`` or ``fails`` leaves the state as it is.
+
+========== ========== ========== ========= ========= ========= ========== ========== ==========
+State      interval   flush      pause     committed error     resume     abort      stop
+========== ========== ========== ========= ========= ========= ========== ========== ==========
+IDLE       COMMITTING COMMITTING PAUSING 2 never     never     stays      ABORTED 5  COMMITTING
+COMMITTING stays      waits 1    waits 2   IDLE 4    ABORTED 5 stays      ABORTING 5 waits 6
+PAUSING    stays      waits 1    fails 3   PAUSED 4  ABORTED 5 stays      ABORTING 5 waits 6
+PAUSED     stays      waits 1    fails 3   never     never     COMMITTING ABORTED 5  waits 6
+ABORTING   stays      fails 5    fails 5   ABORTED   ABORTED   stays      stays      waits 6
+ABORTED    stays      fails 5    fails 5   never     never     stays      stays      ends 6
+========== ========== ========== ========= ========= ========= ========== ========== ==========
+
+1. It waits for the next commit, because the batch in flight lacks the writes since it was sealed. A batch is
+   also not sealed inside a transaction, which can take many reactor turns.
+2. The pause begins when the writes that preceded the request are durable. Later ones stay in the open batch,
+   so it waits for at most two commits, however many writes arrive.
+3. A pause has one owner. A second could switch the store under the first, or resume commits too early.
+4. The state changes before any callback runs, because a callback may write, flush or pause. So a waiter
+   cannot conclude that no commit is in flight: an earlier one may have begun the next.
+5. The open batch may hold part of an entry, or follow a lost batch. Its waiters get `StoppedError`, and
+   the cause is reported once, to ``on_fatal_error`` or by the caller of `Committer.abort`.
+6. A stop flushes, aborts, and then waits for any commit in flight, so that the backend can be closed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
@@ -16,6 +52,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import Batch, IBackend, RunInThread
 from twistedetcd.mvcc.write_buffer import BucketWrites, WriteBuffer
 from twistedetcd.util.statistics import disk_latency_histogram
@@ -26,6 +63,23 @@ SMALL_BATCH_SECONDS = 2.0
 """How often small batches are committed. The WAL has their writes, and each commit costs two fsyncs."""
 SMALL_BATCH_BYTES = 256 * 1024
 """Holds two seconds of 50 Kubernetes heartbeats a second, and bounds how far the store's size lags."""
+
+
+class CommitterState(Enum):
+    """Whether a commit is in flight or may begin; the table in this module's docstring has the changes."""
+
+    IDLE = auto()
+    COMMITTING = auto()
+    PAUSING = auto()
+    PAUSED = auto()
+    ABORTING = auto()
+    ABORTED = auto()
+
+
+# Looking up an enum member is slow in Python 3.11.
+_IDLE, _COMMITTING, _PAUSING, _PAUSED, _ABORTING, _ABORTED = CommitterState
+_STATE_AFTER_COMMIT = {_COMMITTING: _IDLE, _PAUSING: _PAUSED, _ABORTING: _ABORTED}
+"""The states in which a commit is in flight, and the state that follows each if it succeeds."""
 
 
 class BatchLimits(NamedTuple):
@@ -101,11 +155,10 @@ class Committer:
         self._activity = activity
         self._batch_interval_timer = Timer(clock)
         self._written_bytes_at_interval = 0
-        self._abort_reason: Failure | None = None
-        self._is_committing = False
-        self._are_commits_paused = False
+        self._state = _IDLE
+        self._commit_failure: Failure | None = None
         self._commit_started_at = -inf
-        """When the last commit, or the hold, began."""
+        """When the last commit, or the pause, began."""
         self.last_commit_duration_seconds = 0.0
         self.commit_duration_histogram = disk_latency_histogram()
         self.before_write: list[Callable[[Batch], None]] = []
@@ -113,15 +166,27 @@ class Committer:
         # Waiters for the batch in flight, and for the next batch.
         self._current_commit_waiters: list[Deferred[None]] = []
         self._next_commit_waiters: list[Deferred[None]] = []
+        self._pause_waiter: Deferred[None] | None = None
+
+    @property
+    def state(self) -> CommitterState:
+        """The current state."""
+        return self._state
+
+    @property
+    def _is_committing(self) -> bool:
+        return self._state in _STATE_AFTER_COMMIT
+
+    @property
+    def _is_aborted(self) -> bool:
+        return self._state in (_ABORTING, _ABORTED)
 
     @property
     def commit_pending_since(self) -> float | None:
-        """When the commit or hold that keeps writes from being durable began; ``None`` if there is none."""
-        return (
-            self._commit_started_at
-            if self._is_committing or (self._are_commits_paused and self._write_buffer.operations)
-            else None
-        )
+        """When the commit or pause that keeps writes from being durable began; ``None`` if there is none."""
+        if self._is_committing or (self._state is _PAUSED and self._write_buffer.operations):
+            return self._commit_started_at
+        return None
 
     def start(self) -> None:
         """Start the periodic commit timer."""
@@ -147,102 +212,137 @@ class Committer:
 
     def flush(self, stamp_index: bool = False) -> Deferred[None]:
         """
-        Commit all buffered writes; fires once they are durable, or with the failure passed to `abort`.
+        Commit all buffered writes; fires once they are durable. The next commit may have begun by then.
 
         ``stamp_index`` commits the consistent index even if the applied entries wrote nothing. Use it only
         between entries.
+
+        Raises:
+            StoppedError: The committer was aborted or stopped, or the commit failed.
         """
-        if self._abort_reason is not None:
-            return fail(self._abort_reason)
+        if self._is_aborted:
+            return fail(StoppedError())
         if stamp_index:
             self._write_consistent_index()
-        if not self._write_buffer.operations and not self._is_committing:
-            return succeed(None)
+        if not self._write_buffer.operations:
+            return self._wait_for_current_commit()
         done: Deferred[None] = Deferred()
-        # The batch in flight lacks any writes buffered since it was sealed.
-        (self._next_commit_waiters if self._write_buffer.operations else self._current_commit_waiters).append(
-            done
-        )
+        self._next_commit_waiters.append(done)
         self._start_batch_commit()
         return done
 
+    def _wait_for_current_commit(self) -> Deferred[None]:
+        if not self._is_committing:
+            return succeed(None)
+        done: Deferred[None] = Deferred()
+        self._current_commit_waiters.append(done)
+        return done
+
     def _start_batch_commit(self) -> None:
-        pending = self._write_buffer
-        ready = pending.operations and pending.is_sealable and not self._are_commits_paused
-        if self._is_committing or self._abort_reason is not None or not ready:
+        if not (self._state is _IDLE and self._write_buffer.operations and self._write_buffer.is_sealable):
             return
         self._write_consistent_index()
         operations = self._write_buffer.operations
         batch = self._write_buffer.seal()
         assert batch is not None, "the open batch has operations"
-        self._is_committing = True
+        self._state = _COMMITTING if self._pause_waiter is None else _PAUSING
         self._activity.on_commit_started(operations)
         self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
-        self._run_in_writer(lambda: self._write(batch)).addCallbacks(
-            self._on_batch_committed, self._on_commit_failed
-        )
+        written = self._run_in_writer(lambda: self._write(batch))
+        written.addCallback(self._drop_committed_batch)
+        written.addCallbacks(self._on_batch_committed, self._on_commit_failed)
 
     def _write(self, batch: Batch) -> None:
         for callback in self.before_write:
             callback(batch)
         self._backend.write(batch)
 
-    def _on_batch_committed(self, _: object) -> None:
+    def _drop_committed_batch(self, _: object) -> None:
         parts = self._write_buffer.drop_committed_batch()
-        self.last_commit_duration_seconds = self._clock.seconds() - self._commit_started_at
-        self.commit_duration_histogram.add(self.last_commit_duration_seconds)
-        self._is_committing = False
-        self._activity.on_commit_ended()
         if len(parts) > 1:
             self._run_in_writer(lambda: _free_batch_incrementally(parts))
+
+    def _on_batch_committed(self, _: None) -> None:
+        self.last_commit_duration_seconds = self._clock.seconds() - self._commit_started_at
+        self.commit_duration_histogram.add(self.last_commit_duration_seconds)
+        waiting = self._end_commit(_STATE_AFTER_COMMIT[self._state])
         for callback in self.on_committed:
             callback()
-        waiting, self._current_commit_waiters = self._current_commit_waiters, []
         for done in waiting:
             done.callback(None)  # may close the backend
-        if self._next_commit_waiters:
+        if self._state is _PAUSED:
+            self._grant_pause()
+        elif self._next_commit_waiters or self._pause_waiter is not None:
             self._start_batch_commit()
         else:
             self.commit_if_batch_full()
 
-    def flush_and_pause(self) -> Deferred[None]:
-        """Flush, then suspend commits until `resume`; fires once the caller may write to the backend."""
-        return self.flush().addCallback(self._pause_commits)
+    def _on_commit_failed(self, failure: Failure) -> None:
+        self._commit_failure = failure
+        waiting = self._end_commit(_ABORTED)
+        self._on_fatal_error(failure)  # first, or the member would take a waiter's error for the cause
+        self.abort()
+        for done in waiting:
+            done.errback(StoppedError())
 
-    def _pause_commits(self, _: None) -> None:
-        self._are_commits_paused, self._commit_started_at = True, self._clock.seconds()
+    def _end_commit(self, state: CommitterState) -> list[Deferred[None]]:
+        """Enter ``state``, and return the waiters of the commit that has ended."""
+        self._state = state
+        self._activity.on_commit_ended()
+        waiting, self._current_commit_waiters = self._current_commit_waiters, []
+        return waiting
+
+    def flush_and_pause(self) -> Deferred[None]:
+        """
+        Flush, then suspend commits until `resume`; fires once no commit is in flight.
+
+        Raises:
+            StoppedError: As for `flush`.
+            MemberError: Another caller has the pause, or waits for it.
+        """
+        if self._is_aborted:
+            return fail(StoppedError())
+        if self._state is _PAUSED or self._pause_waiter is not None:
+            return fail(MemberError("cannot pause commits: another job is switching the store"))
+        paused = self._pause_waiter = Deferred[None]()
+        if self._write_buffer.operations:
+            self._start_batch_commit()
+        elif self._state is _COMMITTING:
+            self._state = _PAUSING
+        else:
+            self._state = _PAUSED
+            self._grant_pause()
+        return paused
+
+    def _grant_pause(self) -> None:
+        paused, self._pause_waiter = self._pause_waiter, None
+        if paused is not None:  # A callback of the last commit may have requested and received it.
+            self._commit_started_at = self._clock.seconds()
+            paused.callback(None)
 
     def resume(self) -> None:
         """Resume commits after `flush_and_pause`. The buffered writes may have been discarded meanwhile."""
-        self._are_commits_paused = False
-        if self._next_commit_waiters and not self._write_buffer.operations:
-            waiting, self._next_commit_waiters = self._next_commit_waiters, []
-            for done in waiting:
-                done.callback(None)
-        self._start_batch_commit()
-
-    def _on_commit_failed(self, failure: Failure) -> None:
-        self._is_committing = False
-        self._activity.on_commit_ended()
-        waiting, self._current_commit_waiters = self._current_commit_waiters, []
-        self.abort(failure)
+        if self._state is not _PAUSED:
+            return
+        self._state = _IDLE
+        if self._write_buffer.operations:
+            self._start_batch_commit()
+            return
+        waiting, self._next_commit_waiters = self._next_commit_waiters, []
         for done in waiting:
-            done.errback(failure)
-        self._on_fatal_error(failure)
+            done.callback(None)
 
-    def abort(self, failure: Failure) -> None:
-        """
-        Stop committing, because the open batch may hold part of an entry or follow a lost batch.
-
-        A batch in flight completes; waiters for the next one get ``failure``.
-        """
-        if self._abort_reason is None:
-            self._abort_reason = failure
-            self._batch_interval_timer.stop()
-            waiting, self._next_commit_waiters = self._next_commit_waiters, []
-            for done in waiting:
-                done.errback(failure)
+    def abort(self) -> None:
+        """Begin no further commit, and fail the waiters for one. A commit in flight completes."""
+        self._state = _ABORTING if self._is_committing else _ABORTED
+        self._batch_interval_timer.stop()
+        waiting, self._next_commit_waiters = self._next_commit_waiters, []
+        if self._pause_waiter is not None:
+            waiting.append(self._pause_waiter)
+            self._pause_waiter = None
+        for done in waiting:
+            done.errback(StoppedError())
 
     def stop(self) -> Deferred[None]:
         """
@@ -251,15 +351,19 @@ class Committer:
         Raises:
             BackendError: The final commit failed.
         """
+        return Deferred.fromCoroutine(self._stop())
+
+    async def _stop(self) -> None:
         self._batch_interval_timer.stop()
-        if self._abort_reason is None:
+        was_aborted = self._is_aborted
+        with suppress(StoppedError):  # If a commit has failed, its own error is raised below.
             # Without the index of entries that changed nothing, the store would seem to be behind the WAL.
-            return self.flush(stamp_index=True)
-        if not self._is_committing:
-            return succeed(None)
-        idle: Deferred[None] = Deferred()
-        self._current_commit_waiters.append(idle)
-        return idle.addErrback(lambda _: None)  # the caller of `abort` has reported the failure
+            await self.flush(stamp_index=True)
+        self.abort()
+        with suppress(StoppedError):
+            await self._wait_for_current_commit()
+        if self._commit_failure is not None and not was_aborted:
+            self._commit_failure.raiseException()
 
 
 class BackendWriters(NamedTuple):
