@@ -12,7 +12,8 @@ reads are closed and later restarted, so that they hold neither memory nor a tra
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -275,7 +276,7 @@ class Scheduler:
 
     def _cancel_task(self, task: _ScheduledTask) -> None:
         if task not in self._unfinished_tasks:
-            return  # `abort` is failing it
+            return  # It is closed, and about to fail.
         self._remove_task(task)
         task.work.close()
         self._start_waiting_tasks(task.queue, task.connection)
@@ -285,18 +286,31 @@ class Scheduler:
     def stop(self) -> None:
         """Abort unfinished work and reject new work."""
         self.stopped = True
-        self.abort(StoppedError())
+        _fail_tasks(self._close_tasks(), StoppedError())
 
-    def abort(self, error: EtcdError) -> None:
-        """Abort unfinished work, failing its Deferreds with ``error``."""
+    @contextmanager
+    def aborting(self, error: EtcdError) -> Iterator[None]:
+        """Close unfinished work now, but fail its Deferreds only after the block: callers may begin again."""
+        tasks = self._close_tasks()
+        try:
+            yield
+        finally:
+            _fail_tasks(tasks, error)
+
+    def _close_tasks(self) -> list[_ScheduledTask]:
         self._next_slice_timer.stop()
         tasks = list(self._unfinished_tasks)
         for task in tasks:
             self._remove_task(task)
         for task in tasks:
             task.work.close()
-            if not task.done.called:  # the errback of an earlier one may have cancelled this one
-                task.done.errback(error)
+        return tasks
+
+
+def _fail_tasks(tasks: list[_ScheduledTask], error: EtcdError) -> None:
+    for task in tasks:
+        if not task.done.called:  # the errback of an earlier one may have cancelled this one
+            task.done.errback(error)
 
 
 def _start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
@@ -418,10 +432,14 @@ class CompactionQueue:
         """Stop compacting; the next start resumes the work."""
         self._scheduler.stop()
 
-    def abort(self) -> None:
-        """Drop all compactions because a snapshot replaces the store; callers of `when_idle` see success."""
+    def aborting(self) -> AbstractContextManager[None]:
+        """
+        Drop all compactions, because the block replaces the store.
+
+        Callers of `when_idle` see success after the block, and after the compactions that it adds.
+        """
         self._pending_compactions.clear()
-        self._scheduler.abort(_CompactionObsoleteError())
+        return self._scheduler.aborting(_CompactionObsoleteError())
 
     def _start_next_compaction(self, _: object = None) -> None:
         self._is_compacting = bool(self._pending_compactions)
