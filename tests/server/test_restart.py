@@ -212,6 +212,22 @@ class StopTests(SynchronousTestCase):
         self.assertEqual(1, again.store.range(b"late", None)[1])
         self.assertEqual(0, again.store.range(b"never", None)[1])
 
+    def test_defragmentation_that_is_requested_from_the_errback_of_a_stopped_one_uses_no_thread(self) -> None:
+        running = MemberHarness().start()
+        defragmentation = running.member.defragmentation
+        running.worker.holding = True
+        repeated = defragmentation.run().addErrback(lambda _: defragmentation.run())
+        stopped = running.member.stop()
+        while not stopped.called or stopped.paused:
+            running.worker.release()
+        self.assertEqual([], running.worker.held)
+        self.failureResultOf(repeated, StoppedError)
+
+    def test_wait_for_compactions_fails_after_a_stop(self) -> None:
+        running = MemberHarness().start()
+        self.successResultOf(running.member.stop())
+        self.failureResultOf(running.member.compactions.when_idle(), StoppedError)
+
     def test_stop_fails_when_the_backend_rejects_the_last_batch(self) -> None:
         running = MemberHarness().start()
         running.backend.error = OSError(28, "No space left on device")

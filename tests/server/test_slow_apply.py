@@ -138,6 +138,30 @@ class DeleteTests(SlowApplyCase):
         again = self.restarted(self.running)
         self.assertEqual((self.before + 1, 0), (again.store.revision, again.store.count(b"k", b"l")))
 
+    def test_stop_from_a_reply_ends_and_the_next_entry_of_its_batch_is_applied_once(self) -> None:
+        running, stops = self.running, []
+        running.writer.holding = True
+        running.put(b"earlier")
+        running.pump(0.2)
+        self.assertTrue(running.committer.commit_pending_since)
+        stopping_client = Client()
+        stopping_client.reply = lambda message: stops.append(running.member.stop())
+        running.put(b"last", client=stopping_client)
+        running.propose(kinds.DELETE_RANGE, DELETE_ALL)
+        self.end_turns()
+        while running.writer.held:
+            running.writer.release()
+        self.successResultOf(stops[0])
+        running.pending.close()
+        again = self.restarted(running)
+        self.assertEqual((self.before + 3, 0), (again.store.revision, again.store.count(b"k", b"l")))
+
+    def test_stop_during_an_entry_is_not_fatal_although_a_job_waits_for_a_commit(self) -> None:
+        self.delete_half()
+        self.running.committer.flush().addErrback(self.running.member.failed)  # as a raft snapshot does
+        self.successResultOf(self.running.member.stop())
+        self.assertEqual([], self.running.failures)
+
     def test_entry_interrupted_by_a_crash_replays_to_the_same_hash(self) -> None:
         self.delete_half()
         again = self.restarted(self.running)

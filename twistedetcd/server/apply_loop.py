@@ -61,6 +61,7 @@ class ApplyLoop:
         index: The index of the last applied entry.
         term: That entry's term.
         backlog_bytes: The memory of the committed entries that wait to be applied.
+        is_applying: Whether a batch is being applied further up the call stack.
         on_committed: Called with each batch of entries before it is applied or queued.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
         on_batch_applied: Called after each batch of entries.
@@ -99,6 +100,7 @@ class ApplyLoop:
         self._is_paused_for_snapshot = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
         self._stopped = False
+        self.is_applying = False
         self.index, self.term = applied
         self.apply_latency = apply_latency
         self.revoking_lease_id: int | None = None
@@ -164,6 +166,13 @@ class ApplyLoop:
             raise InvariantError(f"entry {entry.index} is out of order: the last applied is {self.index}")
 
     def _apply_entries(self, entries: Iterator[Entry]) -> None:
+        self.is_applying = True
+        try:
+            self._apply_and_respond(entries)
+        finally:
+            self.is_applying = False
+
+    def _apply_and_respond(self, entries: Iterator[Entry]) -> None:
         take = self._writes.take
         applier = self._applier
         times = self.apply_latency

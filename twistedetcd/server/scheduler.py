@@ -430,6 +430,7 @@ class CompactionQueue:
 
     def stop(self) -> None:
         """Stop compacting; the next start resumes the work."""
+        self._is_stopped = True
         self._scheduler.stop()
 
     def aborting(self) -> AbstractContextManager[None]:

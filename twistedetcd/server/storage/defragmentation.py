@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import StoppedError, StoreInDoubtError
@@ -87,6 +87,8 @@ class Defragmentation:
             StoppedError: The member is stopping.
             MemberError: The disk has no space for the copy, or the old or the new backend failed.
         """
+        if self._is_stopped:
+            return fail(StoppedError())
         done: Deferred[None] = Deferred()
         self._completion_waiters.append(done)
         if not self.running:
