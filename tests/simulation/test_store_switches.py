@@ -1,8 +1,10 @@
 """A defragmentation or an installation switches stores while other jobs and callbacks use the store."""
 
+from twisted.internet.defer import succeed
+
 from tests.simulation.test_snapshot_regressions import SnapshotScenario
-from twistedetcd.errors import LeaderChangedError
-from twistedetcd.pb.rpc_pb2 import CompactionRequest
+from twistedetcd.errors import DataDamagedError, LeaderChangedError, MemberError
+from twistedetcd.pb.rpc_pb2 import CompactionRequest, DefragmentRequest, PutRequest
 
 
 class AbortedWorkTests(SnapshotScenario):
@@ -43,3 +45,60 @@ class AbortedWorkTests(SnapshotScenario):
         self.wait_until(lambda: idle.called)
         leader = self.assembly(self.leader).member
         self.assertEqual((leader.store.revision, leader.applied_index), self.successResultOf(idle))
+
+
+class CommitDuringSwitchTests(SnapshotScenario):
+    """No commit is in flight at a switch."""
+
+    def test_defragmentation_switches_between_commits_although_a_job_flushes_after_each(self):
+        machine = self.leader
+        member, backend = self.assembly(machine).member, self.assembly(machine).disk.backend
+        machine.process.backend_thread.extra_delay_seconds = 0.05
+        replace, was_committing = backend.replace, []
+
+        def record_and_replace(*arguments):
+            was_committing.append(member.pending.has_sealed_batch)
+            replace(*arguments)
+
+        def flush_again(_=None):
+            if member.pending.operations:
+                member.committer.flush().addCallback(flush_again)
+
+        self.patch(backend, "replace", record_and_replace)
+        for number in range(200):
+            self.send_request(PutRequest(key=b"k%03d" % number), machine)
+            self.run_for(0.01)
+            if number == 10:
+                flush_again()
+                defragmented = member.defragmentation.run()
+        self.successResultOf(defragmented)
+        self.assertEqual([False], was_committing)
+
+    def break_pause(self, machine):
+        self.patch(self.assembly(machine).member.committer, "flush_and_pause", lambda: succeed(None))
+
+    def test_defragmentation_without_a_pause_fails_and_keeps_the_old_store_in_use(self):
+        machine = self.leader
+        backend = self.assembly(machine).disk.backend
+        old_store = backend.target
+        self.break_pause(machine)
+        self.assert_refused("defragmentation failed: refused to switch", DefragmentRequest(), machine)
+        self.assertIs(old_store, backend.target)
+        self.assertEqual([], self.leftover_snapshot_files(machine))
+        self.write_keys(5)
+        self.wait_for_backends()
+        self.assertEqual(0, self.assembly(machine).member.pending.operations)
+
+    def test_installation_without_a_pause_stops_the_member_and_the_next_start_finishes_it(self):
+        away, errors = self.fall_behind(), []
+        exit_on_error = away.process._exit_on_error
+        self.patch(away.process, "_exit_on_error", lambda error: (errors.append(error), exit_on_error(error)))
+        away.expected_failure_reason = "its commits were not paused"
+        self.break_pause(away)
+        self.heal()
+        self.wait_until(lambda: away.start_count == 2 and self.caught_up(away))
+        [error] = errors
+        self.assertIsInstance(error, MemberError)
+        self.assertNotIsInstance(error, DataDamagedError)
+        self.assertEqual(1, self.installed)
+        self.assertEqual(1, len(self.kv_hashes()))

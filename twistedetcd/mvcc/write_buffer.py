@@ -85,6 +85,11 @@ class WriteBuffer:
         return self.operations >= self.operations_max or self.bytes >= BUFFERED_BYTES_MAX
 
     @property
+    def has_sealed_batch(self) -> bool:
+        """Whether a batch has been sealed, and is not yet known to be in the backend."""
+        return self._sealed_batch is not None
+
+    @property
     def has_removal_backlog(self) -> bool:
         """Whether so many deletions are buffered that compaction should wait for the commit in flight."""
         return self._sealed_batch is not None and len(self._removed_records) >= BUFFERED_RECORD_REMOVALS_MAX

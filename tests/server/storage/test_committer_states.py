@@ -107,6 +107,29 @@ for (_state, _event), _cell in TABLE.items():
     _add_cell_test(_state, _event, _cell)
 
 
+class RequirePausedTests(HeldWriterCase):
+    """The check before a switch of stores."""
+
+    def test_buffered_writes_pass(self):
+        self.successResultOf(self.committer.flush_and_pause())
+        self.put(b"buffered")
+        self.assertIsNone(self.committer.require_paused())
+
+    def test_idle_committer_is_refused(self):
+        self.assertRaises(MemberError, self.committer.require_paused)
+
+    def test_sealed_batch_is_refused_whatever_the_state_says(self):
+        self.successResultOf(self.committer.flush_and_pause())
+        self.put(b"sealed")
+        self.pending.seal()
+        self.assertRaises(MemberError, self.committer.require_paused)
+
+    def test_abort_during_the_pause_is_a_stop_and_not_a_bug(self):
+        self.successResultOf(self.committer.flush_and_pause())
+        self.committer.abort()
+        self.assertRaises(StoppedError, self.committer.require_paused)
+
+
 class CallbackTests(HeldWriterCase):
     """A callback of one commit begins the next."""
 

@@ -44,6 +44,9 @@ class FakeCommitter:
     def flush_and_pause(self) -> Deferred[None]:
         return succeed(None)
 
+    def require_paused(self) -> None:
+        """No commit is ever in flight."""
+
     def resume(self) -> None:
         """There is nothing to do."""
 

@@ -321,6 +321,22 @@ class Committer:
             self._commit_started_at = self._clock.seconds()
             paused.callback(None)
 
+    def require_paused(self) -> None:
+        """
+        Check that the store may be switched. Writes in the open batch are no obstacle.
+
+        Raises:
+            StoppedError: The committer was aborted or stopped.
+            MemberError: Commits are not paused, or one is in flight. That is a bug, but nothing is lost yet.
+        """
+        if self._is_aborted:
+            raise StoppedError
+        if self._state is not _PAUSED or self._write_buffer.has_sealed_batch:
+            raise MemberError(
+                "refused to switch to the new store, because a commit may still write to the old one; "
+                "no data was lost; please report this as a bug"
+            )
+
     def resume(self) -> None:
         """Resume commits after `flush_and_pause`. The buffered writes may have been discarded meanwhile."""
         if self._state is not _PAUSED:

@@ -167,6 +167,7 @@ class Defragmentation:
     async def _switch(self, store: StagedStore, copy: StoreCopy) -> bool:
         await self._committer.flush_and_pause()
         try:
+            self._committer.require_paused()
             copy.raise_if_failed()
             await self._run_in_worker(store.files.make_active)
             store.put_in_use(self._backend, self._run_in_worker)

@@ -390,7 +390,7 @@ class SnapshotTransfer:
         Replace the store with a received snapshot; fires once the new store is durable and in use.
 
         Raises:
-            MemberError: The snapshot is unusable or the backend failed; the member must stop.
+            MemberError: The snapshot is unusable, or the switch failed; the member must stop.
             StoppedError: The member is stopping; the next start resumes the installation.
         """
         self.is_installing_snapshot = True
@@ -417,6 +417,7 @@ class SnapshotTransfer:
         loaded = await self._scheduler.run(self._replicated_state_hooks.reload(store.backend), is_bulk=True)
         try:
             await self._committer.flush_and_pause()
+            self._committer.require_paused()
             await self._run_in_worker(store.files.make_active)
             if self._scheduler.stopped:
                 raise StoppedError
