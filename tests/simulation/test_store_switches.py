@@ -60,16 +60,12 @@ class CommitDuringSwitchTests(SnapshotScenario):
             was_committing.append(member.pending.has_sealed_batch)
             replace(*arguments)
 
-        def flush_again(_=None):
-            if member.pending.operations:
-                member.committer.flush().addCallback(flush_again)
-
         self.patch(backend, "replace", record_and_replace)
         for number in range(200):
             self.send_request(PutRequest(key=b"k%03d" % number), machine)
             self.run_for(0.01)
+            member.committer.flush().addCallback(lambda _: member.committer.flush())
             if number == 10:
-                flush_again()
                 defragmented = member.defragmentation.run()
         self.successResultOf(defragmented)
         self.assertEqual([False], was_committing)
