@@ -1,7 +1,5 @@
 """Large reads wait for a port's memory, in order, and nothing else waits for them."""
 
-from unittest.mock import Mock
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols import client as grpc
@@ -11,6 +9,7 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import PortResponseBuffers
 from twistedetcd.protocols.port_memory import ENCODING_FACTOR, PortMemory, Reservation
+from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 
 
 class Connection:
@@ -32,10 +31,8 @@ class ReservationTests(SynchronousTestCase):
         self.check()
         self.first = self.read()
 
-    def check(self, has_waiting_grpc_calls=False):
-        connection = Mock(resumed_read_bytes=0, has_waiters=has_waiting_grpc_calls)
-        connection.unread_response_bytes.return_value = 0
-        self.memory.check(0, [connection])
+    def check(self):
+        self.memory.check(0, [])
 
     def read(self):
         connection = Connection()
@@ -50,7 +47,9 @@ class ReservationTests(SynchronousTestCase):
     def test_reads_are_repeated_in_order_and_a_new_one_does_not_overtake_them(self):
         second = self.read()
         self.reservations.discard(self.first)
-        self.buffers.budget.release(self.reservations)
+        self.buffers.admit("a gRPC connection", ENCODING_FACTOR * HUGE_BYTES)
+        self.reservations.on_check()
+        self.buffers.budget.release("a gRPC connection")
         third = self.read()
         self.assertFalse(third.is_reserved)
         self.check()
@@ -78,15 +77,15 @@ class ReservationTests(SynchronousTestCase):
         self.check()
         self.assertEqual([second], self.repeated)
 
-    def test_waiting_grpc_calls_get_the_free_space_every_other_time(self):
-        holder, *_ = [self.first] + [self.read() for _ in range(3)]
-        took_space = []
-        for _ in range(4):
-            self.reservations.discard(holder)
-            self.check(has_waiting_grpc_calls=True)
-            took_space.append(self.buffers.budget.is_full)
-            holder = self.repeated[-1] if self.repeated else holder
-        self.assertEqual([True, False, True, False], took_space)
+    def test_grpc_read_does_not_wait_for_responses_that_are_being_encoded_or_wait(self):
+        self.read()
+        self.assertTrue(self.buffers.has_space(HUGE_BYTES))
+        self.check()
+        self.assertTrue(self.buffers.has_space(HUGE_BYTES))
+
+    def test_encoded_response_counts_until_a_check_has_found_it_in_its_transport(self):
+        self.reservations.discard(self.first)
+        self.assertFalse(self.read().is_reserved)
 
     def test_handler_that_fails_when_it_is_repeated_costs_only_its_own_connection(self):
         broken = Connection()
@@ -142,31 +141,38 @@ class PortTests(PortCase):
         self.run_reactor()
         self.assertEqual(([True], []), (repeated, self.reactor.getDelayedCalls()))
 
-    def test_queue_of_reads_does_not_starve_a_waiting_grpc_read(self):
-        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", HUGE_BYTES)
-        self.port.connections_max, attempts = None, []
-        self.wait(1)
-        for _ in range(10):
-            self.send(self.connect(), CALL)
-            request = self.application.requests.pop()
-            if (
-                request.reserve(HUGE_BYTES, lambda one=request: self.reactor.callLater(0.5, one.finish))
-                is Reservation.MADE
-            ):
-                self.reactor.callLater(0.5, request.finish)
+    def start_grpc_read(self):
+        """Return a list with an item for each execution of a read whose client reads nothing."""
+        executions = []
 
         def read(call, request):
-            attempts.append(len(self.port.reservations))
+            executions.append(call)
             call.again = lambda: read(call, request)
             call.reply(bytes(HUGE_BYTES))
 
         self.port.methods = {b"/test.Echo/Unary": Method(unary=read)}
-        self.send(
-            self.connect(), grpc.START + grpc.headers(1, grpc.request()) + grpc.data(1, grpc.message(b""))
-        )
-        self.wait(2)
-        self.assertEqual(2, len(attempts))
-        self.assertGreater(attempts[-1], 5, "most HTTP/1.1 reads still wait")
+        request = grpc.headers(1, grpc.request()) + grpc.data(1, grpc.message(b""))
+        self.send(self.connect(), grpc.START + request)
+        return executions
+
+    def test_queue_of_slow_downloads_does_not_starve_a_waiting_grpc_read(self):
+        self.start_waiting_read()
+        self.send(self.connect(), CALL)
+        self.application.requests.pop().reserve(HUGE_BYTES, self.fail)
+        executions = self.start_grpc_read()
+        self.assertEqual(1, len(executions))
+        for stalled in self.stalled:
+            self.finish_download(stalled)
+        self.wait(CHECK_INTERVAL_SECONDS)
+        self.assertEqual((1, 2), (len(self.repeated), len(executions)))
+
+    def test_queue_of_grpc_reads_does_not_starve_a_waiting_read(self):
+        self.start_waiting_read()
+        queue = [self.start_grpc_read() for _ in range(3)]
+        for stalled in self.stalled:
+            self.finish_download(stalled)
+        self.wait(CHECK_INTERVAL_SECONDS)
+        self.assertEqual((1, [1, 1, 2]), (len(self.repeated), sorted(map(len, queue))))
 
     def test_waiting_read_is_repeated_while_the_port_drains(self):
         client = self.start_waiting_read()

@@ -9,10 +9,13 @@ Between two checks the port's count only grows, unless an HTTP/2 connection clos
 
 1. Count what the clients have not read.  The largest response is exempt, because it may exceed the limit.
 2. Above the limit, lower each HTTP/2 connection's budget, and end stalled streams and connections.
-3. Add the HTTP/1.1 responses that are being encoded.  This follows step 2, so that they never end a stalled
-   client: their memory is free again as soon as their own clients read.
-4. Execute the waiting HTTP/1.1 reads that fit.
-5. In a later reactor turn, each HTTP/2 connection executes its waiting reads that fit.
+3. Execute the waiting HTTP/1.1 reads that fit.
+4. In a later reactor turn, each HTTP/2 connection executes its waiting reads that fit.
+
+An HTTP/1.1 response that is being encoded delays only other HTTP/1.1 reads.  Encoding takes many seconds, for
+which gRPC reads should not wait, and it needs nothing from the client, so it is no reason to end a stalled
+one.  Steps 3 and 4 therefore hand out the same free space: neither protocol can starve the other, but bursts
+on both may take twice the limit.
 """
 
 from __future__ import annotations
@@ -167,7 +170,8 @@ class Reservations:
         self._on_use = on_use
         self._reserved: dict[ServedConnection, int] = {}
         self._waiting: OrderedDict[ServedConnection, _WaitingRead] = OrderedDict()
-        self._had_last_turn = False
+        self._counted_bytes = 0
+        """Only a check lowers it, because a finished response is not in the port's budget until then."""
 
     def __len__(self) -> int:
         return len(self._reserved) + len(self._waiting)
@@ -184,16 +188,20 @@ class Reservations:
             return True
         self._on_use()
         is_resumed = connection in self._reserved
-        fits = not self._waiting and not self._buffers.budget.is_full
+        fits = not self._waiting and self._has_space()
         if again is not None and not is_resumed and not fits:
             self._waiting[connection] = _WaitingRead(length, again)
             return False
         self._hold(connection, length)
         return True
 
+    def _has_space(self) -> bool:
+        budget = self._buffers.budget
+        return budget.used_bytes + self._counted_bytes < budget.limit_bytes
+
     def _hold(self, connection: ServedConnection, length: int) -> None:
         held_bytes = ENCODING_FACTOR * length
-        self._buffers.admit(self, held_bytes - self._reserved.get(connection, 0))
+        self._counted_bytes += held_bytes - self._reserved.get(connection, 0)
         self._reserved[connection] = held_bytes
 
     def discard(self, connection: ServedConnection) -> None:
@@ -201,18 +209,10 @@ class Reservations:
         self._reserved.pop(connection, None)
         self._waiting.pop(connection, None)
 
-    def on_check(self, has_waiting_grpc_calls: bool) -> None:
-        """
-        Add the reservations to the port's new count, and execute the oldest waiting reads that fit.
-
-        gRPC calls get only the space that the reads leave.  While some wait, the two protocols therefore take
-        turns, so that neither can starve the other.
-        """
-        self._buffers.admit(self, sum(self._reserved.values()))
-        if self._buffers.budget.is_full:
-            return
-        self._had_last_turn = not (has_waiting_grpc_calls and self._had_last_turn)
-        while self._had_last_turn and self._waiting and not self._buffers.budget.is_full:
+    def on_check(self) -> None:
+        """Execute the oldest waiting reads that fit beside the port's new count."""
+        self._counted_bytes = sum(self._reserved.values())
+        while self._waiting and self._has_space():
             connection, read = self._waiting.popitem(last=False)
             self._hold(connection, read.length)
             try:
@@ -251,7 +251,7 @@ class PortMemory:
         return bool(self.blocked or self.reservations)
 
     def check(self, now: float, connections: Sequence[ResponseBuffers]) -> None:
-        """Perform steps 1 to 4, given the HTTP/2 connections that may have unread responses."""
+        """Perform steps 1 to 3, given the HTTP/2 connections that may have unread responses."""
         backlogs = self.blocked.measure(now)
         excess_bytes = self._count_unread(connections, backlogs)
         self._buffers.on_counted(is_overloaded=excess_bytes > 0)
@@ -264,8 +264,7 @@ class PortMemory:
                 self._log.failure("handler failed when its stalled stream was ended")
         for connection in connections:
             connection.unread_bytes_max = self._buffers.connection_bytes_max
-        if self.reservations:
-            self.reservations.on_check(any(connection.has_waiters for connection in connections))
+        self.reservations.on_check()
 
     def _count_unread(
         self, connections: Sequence[ResponseBuffers], backlogs: Sequence[ConnectionBacklog]
