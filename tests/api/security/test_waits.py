@@ -173,14 +173,16 @@ class SimpleTokenCampaignTests(SimpleTokenLockTests):
     path, request_class = ELECTION + "Campaign", CampaignRequest
 
 
-class JWTLockTests(TokenRules, WaitCase):
-    revoked_token_error = AuthOldRevisionError
-
+class SignedTokenCase(WaitCase):
     def create_tokens(self):
         secret = Path(self.mktemp())
         secret.write_text(SECRET)
         options = SignedTokenOptions("HS256", str(secret), "", TOKEN_TTL_SECONDS)
         return SignedTokens(self.member, options, self.member.clock.seconds)
+
+
+class JWTLockTests(TokenRules, SignedTokenCase):
+    revoked_token_error = AuthOldRevisionError
 
     def token_with_a_future_revision(self):
         expires = self.member.clock.seconds() + TOKEN_TTL_SECONDS

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
-from twistedetcd.api.security.access import Access, check_authenticated
+from twistedetcd.api.security.access import Access, Recheck, check_authenticated
 from twistedetcd.apply.permissions import READ
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import RequestTooLargeError
@@ -56,10 +56,11 @@ class StoreInspectionAPI:
         self, query: InspectionQuery, call: ServerCall, raw: bytes, request: Any
     ) -> None:
         def on_authorized(caller: Caller | None) -> None:
+            recheck = self._access.prepare_recheck(call, caller, check_authenticated)
             serve_sliced_read(
                 self._member,
                 call,
-                partial(self._execute_query, query, request, caller),
+                partial(self._execute_query, query, request, recheck),
                 [request],
                 is_inspection=True,
             )
@@ -68,11 +69,9 @@ class StoreInspectionAPI:
             call, self._access.authorize_linearizable(call, check_authenticated), on_authorized
         )
 
-    def _execute_query(
-        self, query: InspectionQuery, request: Any, caller: Caller | None
-    ) -> Work[list[bytes]]:
+    def _execute_query(self, query: InspectionQuery, request: Any, recheck: Recheck) -> Work[list[bytes]]:
         auth = self._access.auth
-        inspection = self._store.inspect(auth.permitted_ranges(caller, READ))
+        inspection = self._store.inspect(auth.permitted_ranges(recheck(), READ))
         header, view = self._encode_response_header(), self._store.read()
         try:
             response = yield from self._access.fail_if_auth_changed(query(inspection, request), auth.revision)

@@ -23,7 +23,7 @@ from twistedetcd.api.rpc.checks import (
     check_txn,
     check_txn_in_slices,
 )
-from twistedetcd.api.security.access import Access, PermissionCheck
+from twistedetcd.api.security.access import Access, PermissionCheck, Recheck
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
 from twistedetcd.apply.permissions import READ
@@ -137,18 +137,23 @@ class KV:
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
-    def _get_single_key(self, call: ServerCall, key: bytes) -> bool:
-        if (
-            self._auth_store.enabled
-            and self._authorize_read(call, lambda caller: self._auth_store.check(caller, READ, key)) is None
-        ):
-            return False
+    def _get_single_key(self, call: ServerCall, key: bytes, recheck: Recheck | None = None) -> bool:
+        if self._auth_store.enabled:
+            try:
+                if recheck is None:
+                    check = partial(self._auth_store.check, access=READ, key=key)
+                    recheck = self._access.prepare_recheck(call, self._access.check(call, check), check)
+                else:
+                    recheck()
+            except EtcdError as error:
+                fail_with_etcd_error(call, error)
+                return False
         store = self._store
         record = store.get(key)
         header = self._header_encoder.encode_cached_read_header(store.revision, self._apply_loop.term)
         response = responses.encode_get_response(header, record)
         if len(response) >= SMALL_MESSAGE_BYTES_MAX and not call.done:
-            call.again = partial(self._get_single_key, call, key)
+            call.again = partial(self._get_single_key, call, key, recheck)
         call.reply(response)
         return True
 
@@ -190,15 +195,16 @@ class KV:
     ) -> ReadOutcome:
         if caller is None:
             return serve_sliced_read(self._member, call, read, requests)
-        authorized_read = partial(self._read_as_authorized, call, read, caller, check)
-        return serve_sliced_read(self._member, call, authorized_read, requests)
+        recheck = self._access.prepare_recheck(call, caller, check)
+        return serve_sliced_read(
+            self._member, call, partial(self._read_as_authorized, read, recheck), requests
+        )
 
     def _read_as_authorized(
-        self, call: ServerCall, read: Callable[[], Work[list[bytes]]], caller: Caller, check: PermissionCheck
+        self, read: Callable[[], Work[list[bytes]]], recheck: Recheck
     ) -> Work[list[bytes]]:
-        """Run a read.  After a wait it is authorized again, so that an unrelated change does not fail it."""
-        if self._auth_store.enabled and caller.revision != self._auth_store.revision:
-            caller = self._access.check(call, check)
+        caller = recheck()
+        assert caller is not None, "it was admitted with authentication"
         result: list[bytes] = yield from self._access.fail_if_auth_changed(read(), caller.revision)
         return result
 

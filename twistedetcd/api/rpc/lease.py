@@ -119,22 +119,25 @@ class LeaseAPI:
         return self._encode_response_header() + response
 
     def _serve_time_to_live(self, call: ServerCall, request: Any) -> None:
-        try:
-            if self._access.auth.enabled and request.keys:
-                self._access.check(
-                    call,
-                    lambda caller: self._access.permissions.check_lease_key_access(caller, request.ID, READ),
-                )
-        except EtcdError as error:
-            fail_with_etcd_error(call, error)
-        else:
-            # Now, because the read may be repeated after this member has been deposed.
-            ttls = self._lease_manager.time_to_live(request.ID)
-            serve_sliced_read(
-                self._member,
-                call,
-                lambda: self._time_to_live_in_slices(self._encode_response_header(), request, ttls),
-            )
+        def check(caller: Caller) -> None:
+            self._access.permissions.check_lease_key_access(caller, request.ID, READ)
+
+        admitted = None
+        if self._access.auth.enabled and request.keys:
+            try:
+                admitted = self._access.check(call, check)
+            except EtcdError as error:
+                fail_with_etcd_error(call, error)
+                return
+        recheck = self._access.prepare_recheck(call, admitted, check)
+        # Now, because the read may be repeated after this member has been deposed.
+        ttls = self._lease_manager.time_to_live(request.ID)
+
+        def read() -> Work[list[bytes]]:
+            recheck()
+            return self._time_to_live_in_slices(self._encode_response_header(), request, ttls)
+
+        serve_sliced_read(self._member, call, read)
 
     def _serve_forwarded_time_to_live(self, body: bytes) -> Deferred[bytes]:
         """Serve a LeaseTimeToLive request forwarded by a peer."""
@@ -191,10 +194,13 @@ class LeaseAPI:
         )
 
     def _serve_lease_list(self, call: ServerCall, caller: Caller | None) -> None:
-        fail_if_auth_changed, revision = self._access.fail_if_auth_changed, self._access.auth.revision
-        serve_sliced_read(
-            self._member, call, lambda: fail_if_auth_changed(self._list_leases_in_slices(caller), revision)
-        )
+        recheck = self._access.prepare_recheck(call, caller, check_authenticated)
+
+        def read() -> Work[list[bytes]]:
+            listing = self._list_leases_in_slices(recheck())
+            return self._access.fail_if_auth_changed(listing, self._access.auth.revision)
+
+        serve_sliced_read(self._member, call, read)
 
     def _list_leases_in_slices(self, caller: Caller | None) -> Work[list[bytes]]:
         """List the lease IDs. The caller needs read permission on all attached keys."""

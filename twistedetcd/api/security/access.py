@@ -33,6 +33,8 @@ from twistedetcd.util.work import SliceBudget
 
 PermissionCheck: TypeAlias = Callable[[Caller], None]
 """A permission check that raises `EtcdError` to deny the caller."""
+Recheck: TypeAlias = Callable[[], Caller | None]
+"""Returns a read's caller, ``None`` if authentication was disabled, or raises `EtcdError` to deny it."""
 CallAuthorizer: TypeAlias = Callable[[Any, Callable[[], None]], None]
 """Authorizes a call and runs its handler, which may raise `EtcdError`; fails the call if denied."""
 
@@ -56,6 +58,27 @@ class Access:
         caller = self.identity.caller(call)
         check(caller)
         return caller
+
+    def prepare_recheck(self, call: ServerCall, admitted: Caller | None, check: PermissionCheck) -> Recheck:
+        """
+        Return the check for each execution of a read that has just been admitted, and may have to wait.
+
+        Like a waiting write, the read outlives its token and changes of other users.  If its own user is
+        deleted or changes password, or a snapshot leaves that unknown, it depends on its credentials again.
+        """
+        return partial(self._recheck, call, admitted, check, self.auth.revision)
+
+    def _recheck(
+        self, call: ServerCall, admitted: Caller | None, check: PermissionCheck, admitted_at_revision: int
+    ) -> Caller | None:
+        if admitted is None or not self.auth.enabled or self.auth.revision == admitted_at_revision:
+            return admitted
+        renewed = self.auth.renew(admitted)
+        # Some checks accept a stale JWT, which must not become current by waiting.
+        if admitted.revision != admitted_at_revision or renewed.revision != self.auth.revision:
+            return self.check(call, check)
+        check(renewed)
+        return renewed
 
     def admit(
         self,

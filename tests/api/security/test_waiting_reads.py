@@ -1,0 +1,102 @@
+"""A read that waits for memory or for its turn needs the same credentials as a write that waits."""
+
+from tests.api.security.test_waits import HOLDER, HOLDER_KEY, SignedTokenCase, WaitCase
+from twistedetcd.apply import request as kinds
+from twistedetcd.errors import AuthOldRevisionError, InvalidAuthTokenError, PermissionDeniedError
+from twistedetcd.pb.auth_pb2 import Permission
+from twistedetcd.pb.inspect_pb2 import BrowseRequest
+from twistedetcd.pb.rpc_pb2 import (
+    LeaseLeasesRequest,
+    LeaseTimeToLiveRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX
+
+LARGE_KEY = b"n/large"
+SPAN = RangeRequest(key=b"n/", range_end=b"n0")
+LEASES = "/etcdserverpb.Lease/LeaseLeases"
+READS = (
+    ("/etcdserverpb.KV/Range", RangeRequest(key=LARGE_KEY)),
+    ("/etcdserverpb.KV/Range", RangeRequest(key=LARGE_KEY, serializable=True)),
+    ("/etcdserverpb.KV/Range", SPAN),
+    ("/etcdserverpb.KV/Txn", TxnRequest(success=[RequestOp(request_range=SPAN)])),
+    ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=HOLDER, keys=True)),
+    (LEASES, LeaseLeasesRequest()),
+    ("/twistedetcdpb.Inspect/Browse", BrowseRequest(prefix=b"n/")),
+)
+
+
+class WaitingReadRules:
+    def postpone_reads(self):
+        """Start each kind of read, and drop its response as a full connection does."""
+        self.auth.disable()
+        put = PutRequest(key=LARGE_KEY, value=bytes(SMALL_MESSAGE_BYTES_MAX))
+        self.member.intake.propose_internal(kinds.PUT, put, None)
+        self.run_turns()
+        self.auth.enable()
+        header = (b"token", self.log_in().encode())
+        calls = [self.begin(path, request, header) for path, request in READS]
+        self.run_turns()
+        for call in calls:
+            self.assertIsNotNone(call.replied, call.status)
+            call.replied = None
+        return calls
+
+    def repeat(self, calls):
+        """Return the error message of each read, or `None` where it succeeded."""
+        for call in calls:
+            call.again()
+            self.assertTrue(call.replied or call.status)
+        return [call.status and call.status[1] for call in calls]
+
+    def test_read_outlives_changes_of_other_users_and_its_token(self):
+        calls = self.postpone_reads()
+        self.auth.add_user("bob", b"hash", False)
+        self.assertEqual([None] * len(READS), self.repeat(calls))
+        for call in calls:
+            call.replied = None
+        self.expire_tokens()
+        self.assertEqual([None] * len(READS), self.repeat(calls))
+
+    def test_read_is_refused_after_its_user_was_replaced(self):
+        calls = self.postpone_reads()
+        self.auth.delete_user("ann")
+        self.add_user("ann")
+        self.assertEqual([self.revoked_token_error.message] * len(READS), self.repeat(calls))
+
+    def test_read_is_refused_after_its_password_has_changed(self):
+        calls = self.postpone_reads()
+        self.auth.change_password("ann", b"other")
+        self.assertEqual([self.revoked_token_error.message] * len(READS), self.repeat(calls))
+
+    def test_read_is_refused_after_its_permission_was_withdrawn_and_an_inspection_omits_the_keys(self):
+        *calls, browse = self.postpone_reads()
+        self.permit(Permission.WRITE)
+        self.assertEqual([PermissionDeniedError.message] * len(calls), self.repeat(calls))
+        self.assertEqual([None], self.repeat([browse]))
+        self.assertNotIn(HOLDER_KEY, browse.replied)
+
+
+class SimpleTokenTests(WaitingReadRules, WaitCase):
+    revoked_token_error = InvalidAuthTokenError
+
+
+class JWTTests(WaitingReadRules, SignedTokenCase):
+    revoked_token_error = AuthOldRevisionError
+
+    def test_stale_token_does_not_become_current_by_waiting(self):
+        """Listing leases checks the token's revision only for attached keys, and here there are none yet."""
+        self.auth.disable()
+        self.release()
+        self.auth.enable()
+        token = self.log_in()
+        self.auth.add_user("bob", b"hash", False)
+        call = self.begin(LEASES, LeaseLeasesRequest(), (b"token", token.encode()))
+        self.assertIsNotNone(call.replied, call.status)
+        call.replied = None
+        self.wait()
+        self.auth.add_user("eve", b"hash", False)
+        self.assertEqual([AuthOldRevisionError.message], self.repeat([call]))
