@@ -10,12 +10,15 @@ from typing import Any
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
+from wsproto.events import TextMessage
 
-from tests.api.http.gateway_case import GatewayCase
-from tests.api.http.test_gateway_streams import results
+from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
+from tests.api.http.test_gateway_streams import END, chunk, results
+from tests.api.http.test_gateway_websocket import Browser
 from tests.tiers import extended
 from twistedetcd.api.http.gateway import call, incoming, mapping
 from twistedetcd.api.http.gateway.sliced_json import SlicedJSONParser
+from twistedetcd.errors import StoppedError
 from twistedetcd.pb.rpc_pb2 import TxnRequest, WatchResponse
 from twistedetcd.util.work import SLICE_KEYS, run_to_completion
 
@@ -62,7 +65,7 @@ class ParserTests(SynchronousTestCase):
 class SlicedCallTests(GatewayCase):
     def setUp(self) -> None:
         super().setUp()
-        self.patch(incoming, "JSON_SLICE_BYTES", 100)
+        self.patch(incoming, "BODY_SLICE_BYTES", 100)
         self.patch(mapping, "JSON_SLICE_BYTES", 100)
         self.patch(call, "SMALL_STREAM_MESSAGE_BYTES_MAX", 100)
 
@@ -122,3 +125,94 @@ class SlicedCallTests(GatewayCase):
         protocol.connectionLost(Failure(ConnectionDone()))
         self.settle()
         self.assertEqual(b"", transport.value())
+
+
+def create(watch_id: int, filters: int = 0) -> bytes:
+    """Return a watch request, which takes one more turn to decode for each `SLICE_KEYS` filters."""
+    request = {"create_request": {"watch_id": watch_id, "filters": [0] * filters}}
+    return json.dumps(request, separators=(",", ":")).encode()
+
+
+def created_ids(responses: list[Any]) -> list[int]:
+    return [int(response["result"]["watch_id"]) for response in responses]
+
+
+LONG_CREATE = create(1, 5 * SLICE_KEYS)
+SHORTER_CREATE = create(3, SLICE_KEYS + 1)
+"""It takes two turns, but can arrive in the same slice of the body as the end of another message."""
+
+
+class SlicedStreamMessageTests(GatewayCase):
+    def open(self, path: str, body: bytes) -> tuple[Any, Any]:
+        """Send part of a chunked body, and run the turns that split it into messages."""
+        protocol, transport = self.connect()
+        head = f"POST {path} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+        protocol.dataReceived(head.encode() + chunk(body))
+        for _ in range(len(LONG_CREATE) // incoming.BODY_SLICE_BYTES):
+            self.running.one_turn()
+        return protocol, transport
+
+    def test_messages_keep_their_order_behind_one_that_takes_several_turns(self) -> None:
+        messages = [LONG_CREATE, create(2), SHORTER_CREATE, *map(create, range(4, 100))]
+        _, chunked = self.open("/v3/watch", b"".join(messages))
+        self.assertEqual([], results(chunked))
+        _, whole = self.begin("/v3/watch", b"".join(messages))
+        browser = Browser(self, "/v3/watch")
+        browser.receive()
+        browser.send(*(TextMessage(message.decode()) for message in messages))
+        for responses in (results(chunked), results(whole), browser.receive()):
+            self.assertEqual(list(range(1, 100)), created_ids(responses))
+        self.assertEqual(0, self.site.buffered_body_bytes)
+
+    def test_half_close_waits_for_the_message_before_it(self) -> None:
+        renewal = b'{%b"ID":"7"}' % (b'"":0,' * 2 * SLICE_KEYS)
+        protocol, chunked = self.open("/v3/lease/keepalive", renewal)
+        protocol.dataReceived(END)
+        self.assertEqual([], results(chunked))
+        _, whole = self.begin("/v3/lease/keepalive", renewal)
+        self.running.end_turn()
+        for transport in (chunked, whole):
+            self.assertEqual(["7"], [response["result"]["ID"] for response in results(transport)])
+            self.assertTrue(transport.value().endswith(END))
+
+    def test_stream_is_not_read_and_its_message_counts_as_buffered_while_it_is_decoded(self) -> None:
+        protocol, transport = self.open("/v3/watch", LONG_CREATE)
+        protocol.requests[0].resumeProducing()  # as a handler does when it has caught up
+        protocol.dataReceived(chunk(create(2)))
+        self.running.one_turn()
+        self.assertEqual("paused", transport.producerState)
+        self.assertEqual(len(LONG_CREATE + create(2)), self.site.buffered_body_bytes)
+        self.running.end_turn()
+        self.assertEqual(("producing", 0), (transport.producerState, self.site.buffered_body_bytes))
+
+    def test_escape_sequence_may_be_cut_off_behind_a_message_that_is_decoded(self) -> None:
+        protocol, transport = self.open("/v3/watch", LONG_CREATE + b'{"x":"\\')
+        self.running.end_turn()
+        protocol.dataReceived(chunk(b'"",' + create(2)[1:]))
+        self.assertEqual([1, 2], created_ids(results(transport)))
+
+    def test_error_late_in_a_message_drops_the_messages_behind_it(self) -> None:
+        _, transport = self.open("/v3/watch", create(5) + LONG_CREATE.replace(b"0]", b"{}]") + create(2))
+        self.running.end_turn()
+        self.assertEqual([5], created_ids(results(transport)))
+        self.assertFalse(transport.disconnecting)
+
+    def test_size_limit_applies_to_a_message_that_takes_several_turns(self) -> None:
+        key = b'"key":"%b",' % b64encode(bytes(MESSAGE_BYTES_MAX))
+        _, transport = self.open("/v3/watch", LONG_CREATE.replace(b'"filters"', key + b'"filters"'))
+        self.running.end_turn()
+        self.assertEqual([8], [response["error"]["code"] for response in results(transport)])
+        self.assertEqual({}, self.running.member.streams._streams)
+
+    def test_decoding_stops_when_the_client_disconnects(self) -> None:
+        protocol, transport = self.open("/v3/watch", LONG_CREATE)
+        protocol.connectionLost(Failure(ConnectionDone()))
+        self.assertEqual({}, self.running.member._slow_read_scheduler._unfinished_tasks)
+        self.running.end_turn()
+        self.assertEqual((b"", 0), (transport.value(), self.site.buffered_body_bytes))
+
+    def test_stream_and_its_watches_end_if_the_member_aborts_the_decoding(self) -> None:
+        _, transport = self.open("/v3/watch", LONG_CREATE)
+        self.running.member._slow_read_scheduler.abort(StoppedError())
+        self.assertEqual(StoppedError.message, results(transport)[0]["error"]["message"])
+        self.assertEqual({}, self.running.member.streams._streams)

@@ -15,6 +15,7 @@ from io import BytesIO
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes
 
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.web.server import Request as SiteRequest
 
@@ -37,7 +38,7 @@ class BodyReceiver(Protocol):
     """A consumer of a request body; see `Request.deliver_body`."""
 
     def data_received(self, data: bytes) -> int:
-        """Consume a chunk and return how many bytes remain buffered."""
+        """Consume a chunk, which may be empty, and return how many bytes remain buffered."""
 
     def half_closed(self) -> None:
         """Handle the end of the body."""
@@ -70,6 +71,13 @@ class BodyKind(Enum):
     WEBSOCKET = "all further input, delivered like a stream"
 
 
+class _Decoding(NamedTuple):
+    """A message of a stream that takes several turns to decode; see `Request.hold_body`."""
+
+    done: Deferred[Any]
+    size_bytes: int
+
+
 class Request(SiteRequest):
     """
     A request whose body is counted, and kept only if it is read.  No form is parsed.
@@ -85,6 +93,7 @@ class Request(SiteRequest):
     received = False
     body_kind = BodyKind.IGNORED
     _body_receiver: BodyReceiver | None = None
+    _decoding: _Decoding | None = None
     _is_paused_by_application = False
     body_bytes = _buffered_body_bytes = 0
 
@@ -140,6 +149,28 @@ class Request(SiteRequest):
             receiver.data_received(self.content.read())
             receiver.half_closed()
 
+    def hold_body(self, decoding: Deferred[Any], size_bytes: int) -> None:
+        """
+        Read and deliver no more of a stream's body, nor its end, until the receiver has decoded a message.
+
+        Args:
+            decoding: Fires when it has.  It is cancelled if the request ends first.
+            size_bytes: The size of the message, which counts as buffered until then.
+        """
+        self._body_slice_timer.stop()
+        self._decoding = _Decoding(decoding, size_bytes)
+        decoding.addBoth(self._release_body)
+
+    def _release_body(self, result: Any) -> Any:
+        self._decoding = None
+        if self._body_receiver is not None:
+            self._body_slice_timer.start(0, self._deliver_body_slice, self._body_receiver)
+        return result
+
+    @property
+    def _is_delivery_postponed(self) -> bool:
+        return self._body_slice_timer.is_pending or self._decoding is not None
+
     def reserve(self, length: int, again: Callable[[], object] | None) -> Reservation:
         """Count a large response before it is encoded; see `Lifecycle.reserve`."""
         return self._lifecycle.reserve(length, again)
@@ -171,7 +202,7 @@ class Request(SiteRequest):
             )
         elif self._body_receiver is not None:
             self._undelivered_body += data
-            if not self._body_slice_timer.is_pending:
+            if not self._is_delivery_postponed:
                 self._deliver_body_slice(self._body_receiver)
             else:
                 self._set_buffered_body_bytes(self._buffered_body_bytes + len(data))
@@ -190,7 +221,9 @@ class Request(SiteRequest):
             if self.finished:
                 return
             self._set_buffered_body_bytes(held + len(self._undelivered_body))
-            if self._undelivered_body:
+            if self._decoding is not None:
+                self._set_buffered_body_bytes(self._buffered_body_bytes + self._decoding.size_bytes)
+            elif self._undelivered_body:
                 self._body_slice_timer.start(0, self._deliver_body_slice, receiver)
             elif self.received:
                 receiver.half_closed()
@@ -204,7 +237,7 @@ class Request(SiteRequest):
             return
         self.received = True
         if self._body_receiver is not None:
-            if not self._body_slice_timer.is_pending:
+            if not self._is_delivery_postponed:
                 self._body_receiver.half_closed()
             return
         self._set_buffered_body_bytes(0)
@@ -225,6 +258,8 @@ class Request(SiteRequest):
         self._set_buffered_body_bytes(0)
         self._undelivered_body.clear()
         self._body_slice_timer.stop()
+        if self._decoding is not None:
+            self._decoding.done.cancel()
 
     def _set_buffered_body_bytes(self, length: int) -> None:
         """Record how many body bytes are buffered."""
@@ -245,7 +280,7 @@ class Request(SiteRequest):
     @property
     def paused(self) -> bool:
         """Whether reading the body is paused."""
-        return self._is_paused_by_application or self._body_slice_timer.is_pending
+        return self._is_paused_by_application or self._is_delivery_postponed
 
     def setHeader(self, name: Any, value: Any) -> None:
         if name.lower() != b"server":  # etcd does not send it

@@ -55,6 +55,7 @@ class WebSocket:
         self.requestHeaders = Headers()
         self.responseHeaders = Headers()
         self.notifyFinish = request.notifyFinish
+        self.hold_body = request.hold_body
         self.reserve = request.reserve
         self.registerProducer = request.registerProducer
         self.unregisterProducer = request.unregisterProducer

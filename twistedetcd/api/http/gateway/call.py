@@ -291,6 +291,10 @@ class JSONCall(NonGRPCCall):
 
     # The client.
 
+    def hold_requests(self, decoding: Deferred[Any], size_bytes: int) -> None:
+        """Take no more of the request stream until ``decoding`` fires, and cancel it if the call ends."""
+        self._http_request.hold_body(decoding, size_bytes)
+
     def pause(self) -> None:
         if not self.done:
             self._http_request.pauseProducing()

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from types import GeneratorType
+from typing import Any
 
 from google.protobuf.message import Message
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import NULL_RECEIVER
 from twistedetcd.api.http.gateway.call import JSONCall
-from twistedetcd.api.http.gateway.mapping import (
-    JSON_SLICE_BYTES,
-    JSONMappingError,
-    decode,
-    parse_json_document,
-)
+from twistedetcd.api.http.gateway.mapping import JSONMappingError, decode, parse_json_document
 from twistedetcd.api.large_requests import LargeRequests
-from twistedetcd.errors import Code
+from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc.calls import Method
-from twistedetcd.util.work import Work, run_to_completion
+from twistedetcd.protocols.http1.request import BODY_SLICE_BYTES
+from twistedetcd.util.logger import Logger
+from twistedetcd.util.work import Work, begin
 
 _JSON_WHITESPACE = b" \t\r\n"
 _JSON_DELIMITER_PATTERN = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
 """Tokens that delimit JSON documents, and escape sequences to skip."""
+
+_log = Logger()
 
 
 class JSONDocumentSplitter:
@@ -36,7 +39,9 @@ class JSONDocumentSplitter:
         self._is_in_escape_sequence = False  # the previous chunk ended inside an escape sequence
 
     def split(self, data: bytes) -> Iterator[bytes]:
-        """Yield the documents that a non-empty chunk completes, then any input that is not an object."""
+        """Yield the documents that a chunk completes, then any input that is not an object."""
+        if not data:
+            return  # it does not end an escape sequence
         document_start = 0
         offset = int(self._is_in_escape_sequence)
         for delimiter in _JSON_DELIMITER_PATTERN.finditer(data, offset):
@@ -72,6 +77,7 @@ class RequestLimits:
     message_bytes_max: int
     document_bytes_max: int
     large_requests: LargeRequests
+    continue_stream_message: Callable[[Work[Any]], Deferred[Any]]
 
 
 class RequestBodyDecoder:
@@ -97,7 +103,14 @@ class RequestBodyDecoder:
         self._message_bytes_max = limits.message_bytes_max
         self._document_bytes_max = limits.document_bytes_max
         self._large_requests = limits.large_requests
+        self._continue_stream_message = limits.continue_stream_message
         self._is_body_complete = is_body_complete
+        self._documents_behind: list[bytes] | None = None
+        """
+        While a stream's message is being decoded, the documents that follow it in the same slice of the body.
+
+        The HTTP request holds back the later slices, and the half-close.
+        """
         self._document_splitter = JSONDocumentSplitter()
         self._has_request_ended = False
         if client_streaming:
@@ -109,7 +122,7 @@ class RequestBodyDecoder:
         """Process a body chunk and return the number of bytes still buffered."""
         if self._is_request_or_call_ended:
             return 0
-        if self._is_body_complete and len(data) > JSON_SLICE_BYTES and data.lstrip(_JSON_WHITESPACE):
+        if self._is_body_complete and len(data) > BODY_SLICE_BYTES and data.lstrip(_JSON_WHITESPACE):
             # The parser finds the end of the document too, and unlike the splitter it works in slices.
             self._deliver_json_document(data)
             return 0
@@ -127,9 +140,8 @@ class RequestBodyDecoder:
 
     def half_closed(self) -> None:
         """Finish the body. Truncated JSON is invalid; an empty unary body is an empty request."""
-        if not self._is_request_or_call_ended and (
-            self._document_splitter.buffer or not self._is_client_streaming
-        ):
+        # An invalid message only ends a stream, so its error is not needed.
+        if not (self._is_request_or_call_ended or self._is_client_streaming):
             self._deliver_json_document(bytes(self._document_splitter.buffer) or b"{}")
         self._end_request_stream()
 
@@ -138,14 +150,41 @@ class RequestBodyDecoder:
         return self._has_request_ended or self._json_call.done
 
     def _deliver_json_document(self, document: bytes) -> None:
+        if self._documents_behind is not None:
+            self._documents_behind.append(document)
+            return
         self._json_call.traffic.requests += 1
         self._json_call.traffic.received_bytes += len(document)
         decoding = self._convert_to_protobuf(document)
-        if self._is_client_streaming or len(document) <= JSON_SLICE_BYTES:
-            self._deliver_message(run_to_completion(decoding))
-        else:
+        if not self._is_client_streaming:
             self._has_request_ended = True
             self._large_requests.prepare(self._json_call, len(document), decoding, self._deliver_message)
+            return
+        message: Any = begin(decoding)
+        if not isinstance(message, GeneratorType):
+            self._deliver_message(message)
+            return
+        self._documents_behind = []
+        decoded = self._continue_stream_message(decoding)
+        self._json_call.hold_requests(decoded, len(document))
+        decoded.addCallback(self._on_stream_message_decoded).addErrback(self._on_stream_decoding_failed)
+
+    def _on_stream_message_decoded(self, message: bytes | JSONMappingError) -> None:
+        documents = self._documents_behind or ()
+        self._documents_behind = None
+        self._deliver_message(message)
+        for document in documents:
+            if self._is_request_or_call_ended:
+                return
+            self._deliver_json_document(document)
+
+    def _on_stream_decoding_failed(self, failure: Failure) -> None:
+        error = failure.value
+        if isinstance(error, EtcdError):
+            self._json_call.break_off(error.code, error.message)
+        elif not isinstance(error, CancelledError):  # else the call has ended
+            _log.failure("request handler failed unexpectedly", failure)
+            self._json_call.break_off(Code.INTERNAL, "internal error")
 
     def _convert_to_protobuf(self, document: bytes) -> Work[bytes | JSONMappingError]:
         request = self._request_message_class()
@@ -173,7 +212,6 @@ class RequestBodyDecoder:
         elif self._is_client_streaming:
             (self._json_call.receiver or NULL_RECEIVER).message_received(message)
         else:
-            self._has_request_ended = True
             self._serve_single_request(message)
 
     def _serve_single_request(self, message: bytes) -> None:

@@ -7,6 +7,7 @@ The protobuf library is unsuitable: it decodes invalid base64 as empty and write
 from __future__ import annotations
 
 import json
+import re
 from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Mapping
@@ -32,6 +33,7 @@ _INTEGER_BOUNDS_BY_TYPE = {
 # JSON's numbers have 53 bits.
 _QUOTED_INTEGER_TYPES = {FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64}
 _JSON_WHITESPACE = " \t\r\n"
+_SURROGATE_PATTERN = re.compile("[\ud800-\udfff]")
 JSON_SLICE_BYTES = 128 * 1024
 """Bytes encoded or parsed per time slice: about 3 ms with small keys."""
 
@@ -109,14 +111,16 @@ def decode(document: Any, message: Message) -> Work[None]:
 
 def _decode_message(document: Any, message: Message, pace: SliceBudget) -> Work[None]:
     if not isinstance(document, _JSONObjectPairs):
-        raise JSONMappingError(
-            f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}"
-        )
+        raise JSONMappingError(f"proto: syntax error: unexpected token {_excerpt(document, 20)}")
     fields: Mapping[str, _FieldParser] = _field_parsers_by_name(message.DESCRIPTOR)
     seen: set[Any] = set()
     for name, value in document:
         field = fields.get(name)
         if field is None:
+            # Only these can be many, because a known field must not be repeated.
+            if pace.exhausted():
+                yield
+            pace.spend(1)
             continue
         number: Any = field.descriptor.number
         if number in seen:
@@ -165,10 +169,20 @@ def _build_invalid_value_error(field: FieldDescriptor, value: Any) -> JSONMappin
         FieldDescriptor.TYPE_BOOL: "bool",
         FieldDescriptor.TYPE_STRING: "string",
     }
-    excerpt = json.dumps(value, default=str)[:40]
+    excerpt = _excerpt(value, 40)
     return JSONMappingError(
         f"proto: invalid value for {names.get(field.type, kind)} field {field.json_name}: {excerpt}"
     )
+
+
+def _excerpt(value: Any, length: int) -> str:
+    """Return the beginning of a value as JSON, without visiting all of its members."""
+    text = ""
+    for piece in json.JSONEncoder(default=str).iterencode(value):
+        text += piece
+        if len(text) >= length:
+            break
+    return text[:length]
 
 
 def _build_field_parser(field: FieldDescriptor) -> Callable[[Any], Any]:
@@ -196,7 +210,7 @@ def _is_bool(value: Any) -> bool:
 
 def _is_valid_string(value: Any) -> bool:
     """Return whether a value is a string without unpaired surrogates."""
-    return type(value) is str and not any("\ud800" <= letter <= "\udfff" for letter in value)
+    return type(value) is str and (value.isascii() or _SURROGATE_PATTERN.search(value) is None)
 
 
 def _parse_integer(field: FieldDescriptor, value: Any, lowest: int, highest: int) -> int:

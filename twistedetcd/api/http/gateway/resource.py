@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from twisted.web.http_headers import Headers
@@ -29,6 +30,7 @@ from twistedetcd.server.member import EtcdServer
 
 _METADATA_HEADER_PREFIX = b"grpc-metadata-"
 _BEARER_PREFIX = "Bearer"
+_STREAM_MESSAGES_GROUP = "JSON stream messages"  # so that no unary call waits for them
 _COMMON_NAME_REJECTED_MESSAGE = (
     b"CommonName of client sending a request against gateway will be ignored and not used as expected\n"
 )
@@ -58,7 +60,12 @@ class Gateway(Page):
         self._counters = counters or CallCounters()
         self._uses_client_cert_auth = certificates
         self.body_bytes_max = 2 * message_bytes_max
-        self._limits = RequestLimits(message_bytes_max, self.body_bytes_max, LargeRequests(member))
+        self._limits = RequestLimits(
+            message_bytes_max,
+            self.body_bytes_max,
+            LargeRequests(member),
+            partial(member.continue_large_request, group=_STREAM_MESSAGES_GROUP),
+        )
 
     def serves(self, path: bytes) -> bool:
         return True

@@ -11,7 +11,7 @@ import re
 from json import JSONDecodeError, JSONDecoder
 from typing import Any
 
-from twistedetcd.util.work import Work
+from twistedetcd.util.work import SliceBudget, Work
 
 _NON_WHITESPACE_PATTERN = re.compile(r"[^ \t\r\n]")
 
@@ -26,6 +26,7 @@ class SlicedJSONParser:
         self._window = text[:window_size]
         self._window_offset = 0
         self._offset = 0
+        self._pace = SliceBudget()
 
     def parse_value(self) -> Work[Any]:
         """Parse the next value; raise the errors of `json.JSONDecoder.raw_decode`."""
@@ -50,6 +51,10 @@ class SlicedJSONParser:
         members: list[Any] = []
         self._offset += 1
         while self._peek() != ("}" if is_object else "]"):
+            # One window can hold tens of thousands of members.
+            if self._pace.exhausted():
+                yield
+            self._pace.spend(1)
             if members:
                 self._skip_delimiter(",")
             if is_object:
