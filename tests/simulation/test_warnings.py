@@ -1,6 +1,7 @@
 """Each warning of a cluster appears within a minute of its cause, and clears by itself."""
 
 import errno
+from contextlib import closing
 
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario, is_message
@@ -8,7 +9,9 @@ from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
+from twistedetcd.schema import KEY
 from twistedetcd.server.messaging.peer_rpcs import WARNINGS_RPC
+from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS
 from twistedetcd.server.warnings.space import WAL_FREE_BYTES_MIN
 from twistedetcd.testing.simulation.machine import WALL_CLOCK_START_SECONDS
 
@@ -216,6 +219,96 @@ class QuotaTests(QuotaScenario):
         self.assert_appears("quota", "nothing compacts it")
         self.compact()
         self.assert_all_clear()
+
+
+class MeasurementScenario(QuotaScenario):
+    def lose_record(self, machine):
+        """Delete the first record behind a member's back, and return the batch that puts it back."""
+        self.wait_for_backends()
+        backend = self.assembly(machine).disk.backend.target
+        with closing(backend.read()) as view:
+            key, value = next(iter(view.range(KEY, b"", None)))
+        backend.write({KEY: {key: None}})
+        self.write_keys(1)  # The member reads from a new view after its next commit.
+        return {KEY: {key: value}}
+
+    def damage(self, machine, share=0.75):
+        self.write_keys(1, prefix=b"lost")
+        repair = self.lose_record(machine)
+        self.fill(share, lambda number: b"a%d" % number)
+        self.assert_appears("damage", "is missing from the backend", machine)
+        return repair
+
+
+class SingleMemberMeasurementTests(MeasurementScenario):
+    def test_missing_record_causes_a_warning_until_a_measurement_succeeds(self):
+        machine, process = self.leader, self.leader.process
+        repair = self.damage(machine)
+        self.run_for(60)
+        self.assertIn("damage", self.warnings_by_kind())
+        self.assertIs(process, machine.process)
+        self.assembly(machine).disk.backend.target.write(repair)
+        self.write_keys(1)
+        self.assert_all_clear()
+
+    def test_warning_stays_when_the_store_is_too_small_to_be_measured(self):
+        self.damage(self.leader)
+        self.request_and_wait(pb.DeleteRangeRequest(key=b"a", range_end=b"b"), self.leader)
+        self.compact()
+        self.run_for(60)
+        self.assertIn("damage", self.warnings_by_kind())
+
+
+class QuotaAutoCompactMeasurementTests(MeasurementScenario):
+    flags = (*QuotaScenario.flags, "--quota-auto-compact=10s")
+
+    def test_attempts_to_make_space_log_no_traceback(self):
+        self.damage(self.leader, share=0.93)
+        self.run_for(30)
+        self.assertEqual([], self.flushLoggedErrors())
+
+
+class ThreeMemberMeasurementTests(MeasurementScenario):
+    members = 3
+    flags = (*QuotaScenario.flags, "--snapshot-count=20", "--snapshot-catchup-entries=5")
+
+    def test_snapshot_that_replaces_the_store_ends_the_warning(self):
+        machine = self.followers[0]
+        self.damage(machine)
+        self.isolate(machine)
+        # The new store is too small to be measured.
+        self.request_and_wait(pb.DeleteRangeRequest(key=b"a", range_end=b"b"), self.leader)
+        self.compact()
+        self.write_keys(50)
+        self.heal()
+        self.assert_all_clear()
+
+
+class DeletionTests(WarningScenario):
+    members = 1
+
+    def assert_only_warns(self, path):
+        process = self.leader.process
+        self.assert_appears("damage", f"{path} was deleted, emptied or replaced")
+        self.assertIsInstance(self.request_and_wait(pb.PutRequest(key=b"k"), self.leader), pb.PutResponse)
+        self.assertIs(process, self.leader.process)
+
+    def test_deleted_store(self):
+        path = self.assembly(self.leader).disk.backend_directory
+        self.leader.files.remove_directory(path)
+        self.assert_only_warns(path)
+
+    def test_emptied_wal_directory(self):
+        path = self.assembly(self.leader).disk.directory.wal
+        for name in self.leader.files.list(path):
+            self.leader.files.remove(f"{path}/{name}")
+        self.assert_only_warns(path)
+
+    def test_defragmentations_cause_no_warning(self):
+        for _ in range(3):
+            self.write_keys(50)
+            self.request_and_wait(pb.DefragmentRequest(), self.leader)
+            self.assert_none_for(SAMPLE_SECONDS)
 
 
 class RetentionTests(QuotaScenario):

@@ -225,7 +225,7 @@ class MemberAssembly:
         )
         self.history_namer = HistoryNamer(host.clock, local.origins, node, clustering, host.randrange)
         self.auto_membership = self._build_auto_membership(consensus, records)
-        controllers = self._build_background_controllers(state, storage, consensus)
+        controllers = self._build_background_controllers(state, storage, consensus, closers)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
         self.tokens = tokens = self._build_token_provider()
         closers.append(tokens.stop)
@@ -493,7 +493,11 @@ class MemberAssembly:
         )
 
     def _build_background_controllers(
-        self, state: MemberState, storage: StorageComponents, consensus: ConsensusComponents
+        self,
+        state: MemberState,
+        storage: StorageComponents,
+        consensus: ConsensusComponents,
+        closers: list[Callable[[], object]],
     ) -> BackgroundControllers:
         config, clock = self._config, self._host.clock
         intake, clustering = consensus.intake, consensus.clustering
@@ -534,6 +538,7 @@ class MemberAssembly:
             LeadershipAvoidance(clock.seconds, consensus.node, clustering, actions)
         monitoring = Monitoring(self._host, self.disk, state, storage, consensus, stalls)
         monitoring.watch_space(config, housekeeping)
+        monitoring.watch_for_deletion(closers)
         monitoring.handle_damage(config, self._failure_signal)
         periodic += monitoring.periodic_tasks
         return BackgroundControllers(

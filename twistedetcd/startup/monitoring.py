@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from twistedetcd.config import Config
+from twistedetcd.member_data.deletion import DeletionCheck
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.integrity.damage import DamageContext, DamageHandler
@@ -90,12 +92,13 @@ class Monitoring:
         return LongReadMonitor(host.clock, store, host.automatic_actions)
 
     def watch_space(self, config: Config, housekeeping: Housekeeping) -> None:
-        """Warn before the quota or a full disk stops writes."""
+        """Warn before the quota or a full disk stops writes, and if the store cannot be measured."""
         # A store that is never synced is temporary, like a test's, and is not expected to reach its quota.
         quota = None if config.unsafe_no_fsync else self._storage.quota
         self.warnings.sources += [
             lambda: disk_warnings(self.free_space.latest, self._disk.backend, quota),
             lambda: wal_disk_warnings(self.free_space.latest),
+            housekeeping.usage.warnings,
         ]
         compacts_for_quota = bool(config.quota_auto_compact_seconds)
         self.warnings.sources.append(
@@ -106,6 +109,15 @@ class Monitoring:
                 housekeeping.will_compact_at_first_write(),
             )
         )
+
+    def watch_for_deletion(self, closers: list[Callable[[], object]]) -> None:
+        """Warn if the member's files are deleted while it runs.  ``closers`` receives cleanup functions."""
+        backend = self._disk.backend
+        get_store_path = (lambda: backend.path) if backend.durable else None
+        check = DeletionCheck(self._disk.directory, get_store_path, closers)
+        deleted_path = Sampler(self._host.clock, self._host.run_in_worker, check.find_deleted_path)
+        self.warnings.sources.append(lambda: conditions.deletion_warnings(deleted_path.latest))
+        self.periodic_tasks.append(deleted_path)
 
     def handle_damage(self, config: Config, failure_signal: FailureSignal) -> None:
         """

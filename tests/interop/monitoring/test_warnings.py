@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from functools import partial
@@ -10,10 +11,11 @@ from urllib.request import urlopen
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.clusters import Members
-from tests.interop.servers import ENVIRONMENT, script, wait_until
+from tests.interop.clusters import PUT, Members
+from tests.interop.servers import ENVIRONMENT, our_server, script, wait_until
 from tests.tiers import if_long
 from twistedetcd import sync
+from twistedetcd.pb.rpc_pb2 import PutRequest
 
 VALUE = b"a value that occurs nowhere else in the file"
 REPORT_FREED_MEMBERS = """
@@ -87,6 +89,25 @@ class DamageTests(SynchronousTestCase):
         with sync.connect(self.damaged.endpoint) as client:
             self.assertEqual(VALUE, client.get("key").value)
         wait_until(lambda: "a member was freed" in self.damaged.log.read_text(), "the closed member to go")
+
+
+class DeletionTests(SynchronousTestCase):
+    def test_command_in_the_warning_saves_the_writes_of_a_member_whose_directory_is_gone(self):
+        server = our_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        server.constants = {
+            "twistedetcd.server.warnings.sampling.SAMPLE_SECONDS": 0.1,
+            "twistedetcd.server.warning_list.POLL_SECONDS": 0.1,
+        }
+        server.start()
+        shutil.rmtree(server.data)
+        server.call(PUT, PutRequest(key=b"key", value=VALUE))
+        wait_until(lambda: "was deleted" in server.log.read_text(), "the warning", server.log)
+        program, *arguments = re.findall(r"was deleted[^`]*`([^`]*)`", server.log.read_text())[0].split()
+        run = partial(subprocess.run, cwd=server.directory, env=ENVIRONMENT, capture_output=True, check=True)
+        run([script(program), f"--endpoints={server.endpoint}", *arguments])
+        dump = run([script("twistedetcdutl"), "dump", arguments[-1], "key"])
+        self.assertIn(VALUE, dump.stdout)
 
 
 class LostQuorumTests(SynchronousTestCase):

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.automation import AutomaticActions
@@ -238,5 +238,6 @@ class SpaceManager:
 
     def _on_failure(self, failure: Failure) -> None:
         # The next round handles a lost proposal, another member's compaction, or the lack of a leader.
-        if self._timer.is_pending and not failure.check(EtcdError):
+        # A measurement that cannot read the store raises a warning, and a failed commit stops the member.
+        if self._timer.is_pending and not failure.check(EtcdError, BackendError):
             self._log.failure("failed to make space under the quota", failure)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.mvcc.sizes import RecordSizes
 from twistedetcd.server.member import MemberState, StorageComponents
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.logger import Logger
 
 ESTIMATED_QUOTA_SHARE_MIN = 0.7
@@ -66,7 +67,23 @@ class UsageEstimator:
         self._measured_revision = self._measured_compacted = 0
         self._packed_overhead = 1.0
         self._pause_ends_at = -inf
+        self._read_error = ""
         storage.defragmentation.on_switched.append(self._on_defragmented)
+        storage.snapshot_transfer.on_snapshot_loaded.append(lambda _: self._on_store_replaced())
+
+    def warnings(self) -> Iterator[MemberWarning]:
+        """Warn from a measurement that cannot read a record until one succeeds, or the store is replaced."""
+        if self._read_error:
+            yield MemberWarning(
+                WarningKind.DAMAGE,
+                f"A measurement failed: {self._read_error}. A snapshot, a read of that record or a restart "
+                "may stop this member for good, so replace it if the other members are healthy, or else "
+                "restore a backup.",
+                subject="measurement",
+            )
+
+    def _on_store_replaced(self) -> None:
+        self._read_error = ""
 
     def _uses_share(self, share: float) -> bool:
         return self._write_buffer.size_in_use_bytes() >= share * (self._storage.quota.bytes_max or inf)
@@ -103,6 +120,7 @@ class UsageEstimator:
 
         Raises:
             EtcdError: The member is stopping, or a snapshot has replaced the store.
+            BackendError: A record is missing or unreadable, which `warnings` reports, or a commit has failed.
         """
         return self._lock.run(lambda: Deferred.fromCoroutine(self._measure(is_urgent, is_packed)))
 
@@ -117,7 +135,12 @@ class UsageEstimator:
         if (is_current or is_recent) and self._measured_compacted == store.compacted and not is_packed:
             return self._latest
         revision, compacted = store.revision, store.compacted
-        records = await self._storage.slow_read_scheduler.run(store.measure_records())
+        try:
+            records = await self._storage.slow_read_scheduler.run(store.measure_records())
+        except BackendError as error:
+            self._read_error = str(error)
+            raise
+        self._read_error = ""
         overhead = min(BACKEND_OVERHEAD_MAX, max(1, get_used_bytes()) / max(1, records.total_bytes))
         if is_packed or store.compact_revision < 0:
             self._packed_overhead = overhead
@@ -130,5 +153,5 @@ class UsageEstimator:
         return self._latest
 
     def _on_measurement_failed(self, failure: Failure) -> None:
-        if not failure.check(EtcdError):
+        if not failure.check(EtcdError, BackendError):
             self._log.failure("failed to measure the store's history", failure)

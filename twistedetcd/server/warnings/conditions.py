@@ -49,6 +49,18 @@ def stall_warnings(stalls: StallMonitor) -> Iterator[MemberWarning]:
         yield MemberWarning(WarningKind.STORAGE_STALLED, message)
 
 
+def deletion_warnings(deleted_path: str) -> Iterator[MemberWarning]:
+    """Warn if the member's data is no longer at a path.  Its open files may be the only copy."""
+    if deleted_path:
+        yield MemberWarning(
+            WarningKind.DAMAGE,
+            f"{deleted_path} was deleted, emptied or replaced, so this member cannot be restarted on this "
+            "data. Save a snapshot from it now with `twistedetcdctl snapshot save snapshot.db`, or replace "
+            "it if the other members are healthy.",
+            subject="deleted",
+        )
+
+
 def pending_action_warnings(actions: AutomaticActions) -> Iterator[MemberWarning]:
     """Warn of each automatic action that has been waiting for longer than usual."""
     for action, reason in actions.pending.items():

@@ -149,8 +149,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The store of {{ $labels.instance }} is damaged or unreadable.
-          action: Check the disk, then replace the member or restore a backup.
+          summary: The store of {{ $labels.instance }} is damaged, unreadable or deleted.
+          action: Do not restart the member. Run `twistedetcdctl check cluster` for the cause and the next step.
       - alert: TwistedetcdAlarm
         expr: etcd_debugging_server_alarms > 0
         labels: {severity: critical}
