@@ -47,16 +47,23 @@ class LoggerTests(SynchronousTestCase):
                 self.log.warn("refused {name}", name=value)
                 self.assert_safe_in_common_observers(self.events.pop())
 
-    def test_exception_in_a_traceback_cannot_forge_a_line_or_control_a_terminal(self):
-        for text in TEXTS:
+    def test_control_characters_in_a_traceback_cannot_forge_a_line_or_control_a_terminal(self):
+        for text in TEXTS[1:]:
             for error in (ValueError(text), caused_by(ValueError(text))):
                 self.log.failure("failed, {word}", Failure(error), word="forged")
                 self.assert_safe_in_common_observers(self.events.pop())
 
     def test_escaped_failure_keeps_its_type_for_observers_that_select_by_it(self):
-        """trial's ``flushLoggedErrors`` does, and many ordinary exceptions have several lines."""
-        self.log.failure("failed", Failure(ValueError("1 validation error\nname")))
+        """trial's ``flushLoggedErrors`` does."""
+        self.log.failure("failed", Failure(ValueError("\x1b[31mred")))
         self.assertIs(ValueError, self.events[0]["log_failure"].check(ValueError))
+
+    def test_exception_with_several_lines_reaches_observers_unchanged(self):
+        """Error trackers need the exception itself, with its frames."""
+        error = ValueError("1 validation error\nname")
+        for failure in (Failure(error), Failure(caused_by(error))):
+            self.log.failure("failed", failure)
+            self.assertIs(failure, self.events.pop()["log_failure"])
 
     def test_logging_an_unusual_failure_does_not_raise(self):
         own_cause = RuntimeError()
@@ -89,6 +96,6 @@ class LoggerTests(SynchronousTestCase):
             self.assertEqual(expected, line)
 
     def test_json_format_has_the_original_traceback(self):
-        failure = Failure(ValueError("a\nb"))
+        failure = Failure(ValueError("a\r\nb"))
         self.log.failure("failed", failure)
         self.assertEqual(f"failed\n{failure.getTraceback()}", json.loads(as_json_line(self.events[0]))["msg"])

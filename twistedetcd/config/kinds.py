@@ -123,19 +123,20 @@ def parse_url(text: str) -> SplitResult:
         ValueError: The URL is neither ``http(s)://host:port`` nor ``unix(s)://path``.
     """
     url = urlsplit(text)
+    shown = text.replace("\n", "\\n")  # It may come from a client, and a logged exception keeps its newlines.
     if url.scheme not in _URL_SCHEMES:
-        raise ValueError(f"URL scheme must be http, https, unix, or unixs: {text}")
+        raise ValueError(f"URL scheme must be http, https, unix, or unixs: {shown}")
     if url.scheme in ("http", "https"):
         try:
             complete = url.port is not None
         except ValueError:
             complete = False
         if not complete:
-            raise ValueError(f'URL address does not have the form "host:port": {text}')
+            raise ValueError(f'URL address does not have the form "host:port": {shown}')
         if url.path or url.query or url.fragment:
-            raise ValueError(f"URL must not contain a path: {text}")
+            raise ValueError(f"URL must not contain a path: {shown}")
     elif not url.netloc + url.path:
-        raise ValueError(f"URL of a Unix socket must have a path: {text}")
+        raise ValueError(f"URL of a Unix socket must have a path: {shown}")
     return url
 
 

@@ -21,7 +21,7 @@ _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud80
 
 class EscapedError(Exception):
     """
-    Replaces a logged exception that is unsafe to print. Its message is the escaped traceback.
+    Replaces a logged exception that has control characters. Its message is the escaped traceback.
 
     The failure keeps its ``type``, by which observers such as trial's select failures.
     """
@@ -60,7 +60,9 @@ def escape_and_indent(text: str) -> str:
 def _escape(value: Any) -> Any:
     """Return a value itself if it is safe to print, and otherwise its replacement."""
     if isinstance(value, Failure):
-        if all(map(_is_safe, _messages_in_chain(value.value))):
+        # Newlines pass: an application's exception often has several lines, and error trackers need its
+        # frames.  So our own exceptions must quote a client's text.
+        if not any(map(_CONTROL_CHARACTERS.search, _messages_in_chain(value.value))):
             return value
         return Failure(EscapedError(escape_and_indent(value.getTraceback())), value.type)
     if isinstance(value, bytes):  # A format prints their repr.
