@@ -8,8 +8,10 @@ import socket
 import sys
 
 from twisted.internet import tcp
+from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Protocol
 from twisted.internet.testing import MemoryReactor, StringTransport
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.protocols.kernel import count_free_descriptors, count_undelivered_bytes
@@ -63,6 +65,11 @@ class FreeDescriptorTests(SocketCase):
             self.assertEqual(free, count_free_descriptors(self.transport, 10))
 
     def test_counting_stops_at_enough(self):
+        self.assertEqual(10, count_free_descriptors(self.transport, 10))
+
+    def test_closed_transport_has_enough(self):
+        """A port may still hold one whose protocol raised while it closed, and must continue to accept."""
+        self.transport.connectionLost(Failure(ConnectionDone()))
         self.assertEqual(10, count_free_descriptors(self.transport, 10))
 
     def test_transport_without_a_socket_has_enough(self):

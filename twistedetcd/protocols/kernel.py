@@ -35,12 +35,12 @@ def count_free_descriptors(transport: Any, enough: int) -> int:
     ``/proc`` is needed.  Only one descriptor is held at a time, because other threads may need the rest.
 
     Args:
-        transport: An open transport.  Closing a copy of its socket has no effect, whereas closing a copy of
+        transport: Any transport.  Closing a copy of its socket has no effect, whereas closing a copy of
             a file would release the process's record locks on it.
         enough: Where to stop counting.
     """
     tcp_transport = underlying_tcp_transport(transport)
-    if tcp_transport is None or sys.platform == "win32":
+    if tcp_transport is None or tcp_transport.fileno() < 0 or sys.platform == "win32":
         return enough
     lowest = 0
     for count in range(enough):

@@ -32,6 +32,7 @@ from twistedetcd.protocols.http1.connections import IdleConnections
 from twistedetcd.protocols.http1.lifecycle import PortConnections
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
+from twistedetcd.protocols.open_connections import OpenConnections
 from twistedetcd.protocols.port_memory import PortMemory
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutScheduler
@@ -71,7 +72,7 @@ class ClientPortProtocol(Protocol):
         self._protocol_detection_timer = Timer(factory.clock)
 
     def connectionMade(self) -> None:
-        self._port_factory.open_connections += 1
+        self._port_factory.take_slot(self)
         enable_tcp_keepalive(self.transport)
         self._port_factory.sniffing_connections[self] = None
         if ISSLTransport.providedBy(self.transport):
@@ -135,7 +136,7 @@ class ClientPortProtocol(Protocol):
     def _release_connection_slot(self) -> None:
         if self._holds_connection_slot:
             self._holds_connection_slot = False
-            self._port_factory.open_connections -= 1
+            self._port_factory.release_slot(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._release_connection_slot()
@@ -175,8 +176,9 @@ class ClientPortFactory(Factory):
         max_concurrent_streams: The per-connection stream limit to advertise, if any.
         terms: Parses call metadata; see `twistedetcd.protocols.grpc.server.Connection`.
         connections_max: The connection limit.  A further connection evicts the one that has been idle
-            longest, other than HTTP/2, and is closed immediately if there is none.  Idle connections are
-            also evicted when the process is short of file descriptors.
+            longest, other than HTTP/2, and is closed immediately if there is none.  The same happens to one
+            that would take one of the process's last file descriptors.  Even without a limit, idle
+            connections are evicted when those are short.
         keepalive: The keepalive and lifetime policy for gRPC connections.
         counters: Counts the gRPC calls.
 
@@ -216,8 +218,8 @@ class ClientPortFactory(Factory):
         self.counters = counters or CallCounters()
         self.counters.active_call_getters.append(self._calls_in_progress)
         self.open_connections = 0
-        self._limit_sharers = [self]
-        """The factories whose open connections count towards ``connections_max``."""
+        self._slot_holders = OpenConnections(clock)
+        """What counts towards ``connections_max``, including the connections of ports that share it."""
         self.connections_made = 0
         self._is_listening = False
         self.connections: dict[GRPCProtocol, None] = {}
@@ -234,8 +236,8 @@ class ClientPortFactory(Factory):
 
     def share_connection_limit(self, other: ClientPortFactory) -> None:
         """Make both ports count and evict each other's connections.  Call it before this one listens."""
-        self.idle_connections, self._limit_sharers = other.idle_connections, other._limit_sharers
-        self._limit_sharers.append(self)
+        self.idle_connections = other.idle_connections
+        self._slot_holders = other._slot_holders
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
         self.idle_connections.on_accept()
@@ -244,15 +246,33 @@ class ClientPortFactory(Factory):
         if self._is_full():
             self._warn_of_connection_limit("{max} connections are open; refusing new ones")
             return None
+        if not self._find_descriptor():
+            self._warn_of_connection_limit("few file descriptors are left; refusing new connections")
+            return None
         return ClientPortProtocol(self)
+
+    def take_slot(self, protocol: ClientPortProtocol) -> None:
+        """Count a new connection of either protocol."""
+        self.open_connections += 1
+        self._slot_holders.add(protocol)
+
+    def release_slot(self, protocol: ClientPortProtocol) -> None:
+        """Stop counting a connection."""
+        self.open_connections -= 1
+        self._slot_holders.remove(protocol)
 
     def _warn_of_connection_limit(self, message: str) -> None:
         if self._log_limiter.should_log("", message):
             self._log.warn(message, max=self.connections_max)
 
     def _is_full(self) -> bool:
-        open_count = sum(factory.open_connections for factory in self._limit_sharers)
-        return self.connections_max is not None and open_count >= self.connections_max
+        return self.connections_max is not None and len(self._slot_holders) >= self.connections_max
+
+    def _find_descriptor(self) -> bool:
+        """Return whether a new connection leaves enough file descriptors, or an idle one has made way."""
+        if self.connections_max is None or self._slot_holders.claim_descriptor():
+            return True
+        return self.idle_connections.evict_oldest()
 
     def doStart(self) -> None:
         super().doStart()

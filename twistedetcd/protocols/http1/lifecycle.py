@@ -23,7 +23,7 @@ A connection is in one of these states, and only `Lifecycle` moves it to another
 
 Besides the progress of its requests, these events move it, for the reason with that number. A half-close is
 the end of the client's input. A drain begins a graceful stop. A port is full at its limit of connections, and
-also when the process is short of file descriptors, although that alone refuses no connection.
+also when the process is short of file descriptors, but only the last few of those refuse a connection.
 
 ============ ============= =========== =========== ============ ================ =============
 State        input         stall timer full port   memory limit half-close       drain
