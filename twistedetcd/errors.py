@@ -259,7 +259,7 @@ class FutureRevisionError(EtcdError):
 
 
 class RequestTooLargeError(EtcdError):
-    """The request is larger than ``--max-request-bytes``."""
+    """The request is larger than ``--max-request-bytes``, or one of its lists is too long."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: request is too large"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.cluster.urls import are_equivalent_urls, parse_peer_urls
+from twistedetcd.cluster.urls import PEER_URLS_CHARACTERS_MAX, are_equivalent_urls, parse_peer_urls
 from twistedetcd.config import parse
-from twistedetcd.errors import ConfigError, MemberBadURLsError
+from twistedetcd.errors import ConfigError, MemberBadURLsError, RequestTooLargeError
 from twistedetcd.member_data.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.peers.rafthttp.headers import PEER_URLS_HEADER, AdvertisedMemberInfo
 
@@ -27,6 +27,12 @@ class PeerURLTests(SynchronousTestCase):
             ["http://[:1"],
         ):
             self.assertRaises(MemberBadURLsError, parse_peer_urls, given)
+
+    def test_peer_urls_beyond_the_size_limit_are_rejected_before_they_are_parsed(self) -> None:
+        url = "http://a:1".ljust(PEER_URLS_CHARACTERS_MAX // 2)
+        self.assertEqual(("http://a:1",) * 2, parse_peer_urls([url, url]))
+        for given in ([url, url, "x"], [""] * (PEER_URLS_CHARACTERS_MAX + 1)):
+            self.assertRaises(RequestTooLargeError, parse_peer_urls, given)
 
     def test_urls_that_go_cannot_parse_are_rejected(self) -> None:
         for host in (

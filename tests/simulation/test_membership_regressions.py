@@ -274,6 +274,8 @@ class MembershipChangeTests(MembershipScenario):
         for request in (
             MemberAddRequest(peerURLs=urls, isLearner=True),
             MemberUpdateRequest(ID=self.leader.member_id, peerURLs=urls),
+            # Few enough characters, but each takes twelve bytes in the log entry.
+            MemberUpdateRequest(ID=self.leader.member_id, peerURLs=["http://" + "\U00020000" * 6000 + ":1"]),
         ):
             self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
             self.assert_refused("request is too large", request)

@@ -9,7 +9,10 @@ from ipaddress import ip_address
 
 from twistedetcd.config.kinds import normalize_url, parse_url
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
-from twistedetcd.errors import MemberBadURLsError
+from twistedetcd.errors import MemberBadURLsError, RequestTooLargeError
+
+PEER_URLS_CHARACTERS_MAX = 8 * 1024
+"""For all URLs of a member together.  They are parsed without yielding, and even before authorization."""
 
 
 def parse_peer_urls(raw_urls: Sequence[str]) -> tuple[str, ...]:
@@ -18,7 +21,11 @@ def parse_peer_urls(raw_urls: Sequence[str]) -> tuple[str, ...]:
 
     Raises:
         MemberBadURLsError: The list is empty, or a URL is not a ``scheme://host:port`` that etcd can parse.
+        RequestTooLargeError: The URLs exceed `PEER_URLS_CHARACTERS_MAX`.
     """
+    # The count comes first, because even adding up a million lengths takes too long.
+    if len(raw_urls) > PEER_URLS_CHARACTERS_MAX or sum(map(len, raw_urls)) > PEER_URLS_CHARACTERS_MAX:
+        raise RequestTooLargeError
     try:
         urls = tuple(sorted(normalize_url(url.strip()) for url in raw_urls))
     except ValueError:

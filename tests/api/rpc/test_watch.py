@@ -157,6 +157,12 @@ class CreateTests(WatchCase):
         self.put(b"a")
         self.assertEqual([7], [response.watch_id for response in self.watcher.received()])
 
+    def test_watch_with_too_many_filters_is_rejected(self) -> None:
+        filters = [WatchCreateRequest.NOPUT] * module.FILTERS_MAX
+        self.assertEqual("etcdserver: request is too large", self.rejection_reason(filters=[*filters, 0]))
+        self.watcher.create(filters=filters)
+        self.assertEqual([False], [response.canceled for response in self.watcher.received()])
+
     def test_watch_treats_empty_key_as_zero_byte_and_zero_end_as_unbounded(self) -> None:
         self.watcher.create(b"", watch_id=1)
         self.watcher.create(b"", range_end=b"\0", watch_id=2)

@@ -30,6 +30,7 @@ from twistedetcd.errors import (
     DuplicateWatchIDError,
     EmptyWatchRangeError,
     EtcdError,
+    RequestTooLargeError,
     UnreadResponsesError,
 )
 from twistedetcd.interfaces import IWatchReceiver
@@ -51,6 +52,8 @@ UNREAD_CONTROL_BYTES_MAX = 1024 * 1024
 """Unread bytes of non-event responses above which a stream is closed."""
 RESPONSE_OVERHEAD_BYTES_MAX = 128
 """Upper bound on the size of a response without its events."""
+FILTERS_MAX = 10_000
+"""There are only two kinds of filter, and searching the longest possible list would block the reactor."""
 STREAM_KIND = "watch"
 """The kind under which `StreamRegistry` counts watch streams."""
 _ALL_WATCHES_ID = -1  # watch ID that addresses all watches of a stream
@@ -275,11 +278,13 @@ class WatchStream:
         state.watch = self._watch_registry.watch(key, end, self, request.start_revision, state, options)
 
     def _check_create_request(self, request: WatchCreateRequest) -> None:
-        """Reject an empty key range or a duplicate watch ID."""
+        """Reject an empty key range, a duplicate watch ID or too many filters."""
         if range_end_to_store_end(request.range_end) and (request.key or b"\0") >= request.range_end:
             raise EmptyWatchRangeError
         if request.watch_id in self._watches_by_id and request.watch_id:
             raise DuplicateWatchIDError
+        if len(request.filters) > FILTERS_MAX:
+            raise RequestTooLargeError
 
     def _unused_watch_id(self) -> int:
         while self._next_watch_id in self._watches_by_id:
