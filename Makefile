@@ -23,7 +23,7 @@ T ?= tests
 CORES = $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($(CORES) + 1)))
-# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz, simulate, mutations and test-platforms.
+# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, storm, fuzz, simulate, mutations and test-platforms.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -43,14 +43,14 @@ CONSOLE_SCRIPTS := twistedetcd/api/http/console/static
 RELEASE ?= 3.6.17
 RELEASES_URL ?= https://github.com/etcd-io/etcd/releases/download
 
-# How long each fuzzer runs.
+# How long each fuzzer runs, and the storm on each of its clusters.
 SECONDS ?= 60
 # How long the soak runs.
 MINUTES ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: format clean compare-simulation drills soak berkeleydb tools download-etcd test-platforms mutations
+.PHONY: format clean compare-simulation drills soak storm berkeleydb tools download-etcd test-platforms mutations
 .DELETE_ON_ERROR:
 
 help:
@@ -78,6 +78,7 @@ help:
 	@echo "  make compare-simulation [REVISION=HEAD]  check that a refactoring leaves the simulation unchanged"
 	@echo "  make drills [ARGS='0.7.0 etcd']     count the calls that each disturbance of a real cluster fails"
 	@echo "  make soak [MINUTES=60]              check that nothing grows in a real cluster under constant writes"
+	@echo "  make storm [SECONDS=60]             run all maintenance jobs at once on real members with slow disks"
 	@echo "  make fuzz [SECONDS=60]              fuzz each parser with malformed input"
 	@echo "  make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "  make fuzz-disk [SEEDS=500]          test crash recovery on a simulated disk"
@@ -197,6 +198,9 @@ drills: $(VENV)/interop.stamp
 
 soak: $(VENV)/interop.stamp
 	$(BIN)/python -m tests.interop.soak --minutes=$(MINUTES) $(ARGS)
+
+storm: $(VENV)/interop.stamp berkeleydb
+	$(BIN)/python -m tests.interop.storm --seconds=$(SECONDS) $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
 	$(BIN)/python -m scripts.fuzz --seconds $(SECONDS) $(ARGS)
