@@ -213,6 +213,6 @@ class SlicedStreamMessageTests(GatewayCase):
 
     def test_stream_and_its_watches_end_if_the_member_aborts_the_decoding(self) -> None:
         _, transport = self.open("/v3/watch", LONG_CREATE)
-        self.running.member._slow_read_scheduler.abort(StoppedError())
+        self.running.member._slow_read_scheduler.stop()
         self.assertEqual(StoppedError.message, results(transport)[0]["error"]["message"])
         self.assertEqual({}, self.running.member.streams._streams)
