@@ -61,6 +61,19 @@ class ParserTests(SynchronousTestCase):
         document = run_to_completion(mapping.parse_json_document(body))
         self.assertEqual(4, len(list(mapping.decode(document, TxnRequest()))))
 
+    def test_parser_yields_between_the_tiny_members_of_one_window(self) -> None:
+        text = json.dumps([0] * 4 * SLICE_KEYS)
+        parsing = SlicedJSONParser(DECODER, text, len(text) - 1).parse_value()
+        self.assertGreaterEqual(len(list(parsing)), 3)
+
+    def test_error_quotes_a_value_of_the_wrong_type_without_visiting_all_of_it(self) -> None:
+        document = run_to_completion(mapping.parse_json_document(json.dumps([0] * 100).encode()))
+        document.append(document)  # encoding this member would fail
+        error = self.assertRaises(
+            mapping.JSONMappingError, run_to_completion, mapping.decode(document, TxnRequest())
+        )
+        self.assertIn("[0, 0, 0", str(error))
+
 
 class SlicedCallTests(GatewayCase):
     def setUp(self) -> None:
