@@ -3,7 +3,9 @@ Which jobs run, and when.
 
 Each job repeats its step on a random member, in a thread of its own.  Jobs can hide each other's races: a
 download, for example, commits the writes that a defragmentation would have met.  So time is divided into
-phases, and in each a random set of jobs rests.  The seed fixes the choices, but not the timing.
+phases, and in each a random set of jobs rests.  By chance, all the jobs that can hide a race would hardly
+ever rest together, so they do in the sparse phases, which leave the disk to writes, compactions and
+defragmentations.  The seed fixes the choices, but not the timing.
 """
 
 import time
@@ -32,19 +34,38 @@ DISTURBED_MEMBER_SHARE = 0.02
 """A call to a disturbed member waits for seconds, and the other members would be idle meanwhile."""
 
 
+class Rest(NamedTuple):
+    """The share of the dense phases, and of the sparse ones, in which a job does not run."""
+
+    dense: float
+    sparse: float
+
+
+NEVER = Rest(dense=0, sparse=0)
+SELDOM = Rest(dense=0.15, sparse=0)
+OFTEN = Rest(dense=0.4, sparse=1)
+WHEN_SPARSE = Rest(dense=0, sparse=1)
+
+
+def is_resting(seed: int, name: str, rest: Rest, phase: int) -> bool:
+    """Return whether a job rests in a phase.  Every second phase is sparse."""
+    share = rest.sparse if phase % 2 else rest.dense
+    return Random(f"{seed} {name} {phase}").random() < share
+
+
 class Job(NamedTuple):
     """
     A step that is repeated.
 
     Attributes:
         pause_seconds_max: The longest pause between two steps.
-        resting_share: The share of the phases in which the job does not run.
+        rests: In which phases the job does not run.
         members_min: The size of the smallest cluster in which it runs.
     """
 
     step: Callable[[Client], object]
     pause_seconds_max: float
-    resting_share: float
+    rests: Rest
     threads: int = 1
     members_min: int = 1
 
@@ -52,25 +73,25 @@ class Job(NamedTuple):
 JOBS = {
     job.step.__name__: job
     for job in (
-        Job(workload.put, pause_seconds_max=0.04, resting_share=0.1, threads=2),
-        Job(workload.transact, pause_seconds_max=0.2, resting_share=0.5),
-        Job(workload.adjust_ballast, pause_seconds_max=0.4, resting_share=0),
-        Job(workload.use_lease, pause_seconds_max=0.5, resting_share=0.5),
-        Job(workload.write_in_bulk, pause_seconds_max=5, resting_share=0.5),
-        Job(workload.read, pause_seconds_max=0.8, resting_share=0),
-        Job(workload.watch, pause_seconds_max=0.1, resting_share=0, threads=2),
-        Job(maintenance.compact, pause_seconds_max=0.15, resting_share=0.15),
-        Job(maintenance.compact_physically, pause_seconds_max=0.6, resting_share=0.5),
-        Job(maintenance.defragment, pause_seconds_max=0.15, resting_share=0.15, threads=2),
-        Job(maintenance.compare_hashes, pause_seconds_max=0.8, resting_share=0.5),
-        Job(maintenance.download, pause_seconds_max=1, resting_share=0.5),
-        Job(maintenance.download_slowly, pause_seconds_max=1, resting_share=0.5),
-        Job(maintenance.abandon_download, pause_seconds_max=0.8, resting_share=0.5),
-        Job(maintenance.back_up, pause_seconds_max=2, resting_share=0.5),
-        Job(maintenance.move_leader, pause_seconds_max=1.5, resting_share=0.5, members_min=3),
-        Job(faults.isolate, pause_seconds_max=3, resting_share=0, members_min=3),
-        Job(faults.pause, pause_seconds_max=20, resting_share=0, members_min=3),
-        Job(faults.restart, pause_seconds_max=20, resting_share=0),
+        Job(workload.put, pause_seconds_max=0.04, rests=SELDOM, threads=2),
+        Job(workload.transact, pause_seconds_max=0.2, rests=OFTEN),
+        Job(workload.adjust_ballast, pause_seconds_max=0.4, rests=NEVER),
+        Job(workload.use_lease, pause_seconds_max=0.5, rests=OFTEN),
+        Job(workload.write_in_bulk, pause_seconds_max=5, rests=OFTEN),
+        Job(workload.read, pause_seconds_max=0.8, rests=NEVER),
+        Job(workload.watch, pause_seconds_max=0.1, rests=NEVER, threads=2),
+        Job(maintenance.compact, pause_seconds_max=0.15, rests=SELDOM),
+        Job(maintenance.compact_physically, pause_seconds_max=0.6, rests=OFTEN),
+        Job(maintenance.defragment, pause_seconds_max=0.15, rests=SELDOM, threads=2),
+        Job(maintenance.compare_hashes, pause_seconds_max=0.8, rests=OFTEN),
+        Job(maintenance.download, pause_seconds_max=1, rests=OFTEN),
+        Job(maintenance.download_slowly, pause_seconds_max=1, rests=OFTEN),
+        Job(maintenance.abandon_download, pause_seconds_max=0.8, rests=OFTEN),
+        Job(maintenance.back_up, pause_seconds_max=2, rests=OFTEN),
+        Job(maintenance.move_leader, pause_seconds_max=1.5, rests=OFTEN, members_min=3),
+        Job(faults.isolate, pause_seconds_max=3, rests=NEVER, members_min=3),
+        Job(faults.pause, pause_seconds_max=10, rests=WHEN_SPARSE, members_min=3),
+        Job(faults.restart, pause_seconds_max=10, rests=WHEN_SPARSE),
     )
 }
 
@@ -135,13 +156,14 @@ class Storm:
                 for member in self._cluster.servers
             ]
             while not self._is_over.wait(random.uniform(0, job.pause_seconds_max)):
-                phase = (time.monotonic() - began) // PHASE_SECONDS
-                is_resting = Random(f"{self._seed} {name} {phase}").random() < job.resting_share
+                phase = int((time.monotonic() - began) // PHASE_SECONDS)
+                if is_resting(self._seed, name, job.rests, phase):
+                    continue
                 client = random.choice(clients)
                 is_spared = (
                     self._cluster.is_disturbed(client.name) and random.random() > DISTURBED_MEMBER_SHARE
                 )
-                if not (is_resting or is_spared):
+                if not is_spared:
                     self._take_step(name, client)
 
     def _take_step(self, name: str, client: Client) -> None:
