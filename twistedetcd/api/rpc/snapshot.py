@@ -66,14 +66,18 @@ class SnapshotAPI:
         call.on_abandoned = slot.cancel
         await slot
         sending = Deferred.fromCoroutine(self._stream_snapshot(call))
+        # Not in a ``finally`` block, which the garbage collector would run if the process abandons the call.
+        sending.addBoth(self._release_slot)
         call.cancel_if_abandoned(sending)
         try:
             return await sending
         except BackendError as error:
             self._log.warn("failed to send database snapshot to client: {error}", error=error)
             raise SnapshotBrokenOffError from error
-        finally:
-            self._download_semaphore.release()
+
+    def _release_slot(self, result: Any) -> Any:
+        self._download_semaphore.release()
+        return result
 
     def _refuse_download(self, result: object, seconds: float) -> NoReturn:
         raise self._member.overload_rejections.refuse("snapshot_downloads")
