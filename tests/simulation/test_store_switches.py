@@ -73,12 +73,16 @@ class CommitDuringSwitchTests(SnapshotScenario):
     def break_pause(self, machine):
         self.patch(self.assembly(machine).member.committer, "flush_and_pause", lambda: succeed(None))
 
+    def assert_monitor_saw_refusal(self):
+        self.assertIn("had to refuse a switch of stores", self.world.problems.pop())
+
     def test_defragmentation_without_a_pause_fails_and_keeps_the_old_store_in_use(self):
         machine = self.leader
         backend = self.assembly(machine).disk.backend
         old_store = backend.target
         self.break_pause(machine)
         self.assert_refused("defragmentation failed: refused to switch", DefragmentRequest(), machine)
+        self.assert_monitor_saw_refusal()
         self.assertIs(old_store, backend.target)
         self.assertEqual([], self.leftover_snapshot_files(machine))
         self.write_keys(5)
@@ -93,6 +97,7 @@ class CommitDuringSwitchTests(SnapshotScenario):
         self.break_pause(away)
         self.heal()
         self.wait_until(lambda: away.start_count == 2 and self.caught_up(away))
+        self.assert_monitor_saw_refusal()
         [error] = errors
         self.assertIsInstance(error, MemberError)
         self.assertNotIsInstance(error, DataDamagedError)

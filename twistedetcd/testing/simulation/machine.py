@@ -126,6 +126,11 @@ class Machine:
         """Whether the member process is paused."""
         return self.process is not None and self.process.clock.paused
 
+    @property
+    def has_injected_damage(self) -> bool:
+        """Whether a bit of its store or WAL has been flipped."""
+        return bool(self._damage_reason)
+
     def note(self, text: str) -> None:
         """Append a line to the simulation's event log."""
         self.world.note(self.name, text)

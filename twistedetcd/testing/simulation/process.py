@@ -19,6 +19,7 @@ from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulation.applications import WallClockReactor, monotonic_timers
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.replacement import JournalReplacementStore, remove_inactive_journals
+from twistedetcd.testing.simulation.store_monitor import StoreMonitor
 from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.voters import voter_mismatch
 from twistedetcd.wal.opening import LogOptions
@@ -57,6 +58,7 @@ class MemberProcess:
         wal_thread: Syncs the WAL, unless the reactor does; ``None`` before startup.
         worker_threads: Do all other blocking work; ``None`` before startup.
         backend_thread: Writes to the backend; ``None`` before startup.
+        store_monitor: Checks who uses the store; ``None`` before startup.
         is_serving: Whether clients can be served.
         has_exited: Whether the process has ended; any remaining work has no visible effect.
         connected_clients: The connected clients, in a dict for deterministic order.
@@ -77,6 +79,7 @@ class MemberProcess:
         self.wal_thread: SimulatedThreads | None = None
         self.worker_threads: SimulatedThreads | None = None
         self.backend_thread: SimulatedThreads | None = None
+        self.store_monitor: StoreMonitor | None = None
         self.is_serving = self.has_exited = False
         self.connected_clients: dict[ConnectedClient, None] = {}
         self.on_call: list[Callable[[ServerSideCall, str, bytes | None], None]] = []
@@ -105,6 +108,7 @@ class MemberProcess:
         remove_inactive_journals(assembly.disk.directory.store)
         assembly.member.apply_loop.on_raft_entry.append(self._check_voters_match_membership)
         assembly.member.apply_loop.on_backlog_applied.append(self._check_voters_match_membership)
+        self.store_monitor = StoreMonitor(self)
         machine.world.assembled(self)
         assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
 

@@ -32,6 +32,8 @@ class SimulatedThreads:
 
     Attributes:
         extra_delay_seconds: Added to the duration of each task.
+        random_delay_seconds: The mean of two further delays, before and after each task takes effect.
+        on_next_task_ended: Called before the result of the next task that is queued is delivered.
     """
 
     def __init__(self, clock: MachineClock, files: SimulatedFiles, random: Random, count: int) -> None:
@@ -40,11 +42,16 @@ class SimulatedThreads:
         self._random = random
         self._idle_thread_count = count
         self.extra_delay_seconds = 0.0
+        self.random_delay_seconds = 0.0
+        self.on_next_task_ended: Callable[[], None] | None = None
         self._is_stalled = False
         self._queued_tasks: deque[tuple[Callable[[], Any], Deferred[Any]]] = deque()
 
     def __call__(self, work: Callable[[], Any]) -> Deferred[Any]:
         done: Deferred[Any] = Deferred()
+        if self.on_next_task_ended is not None:
+            done.addBoth(_notify, self.on_next_task_ended)
+            self.on_next_task_ended = None
         self._queued_tasks.append((work, done))
         self._start_queued_tasks()
         return done
@@ -62,9 +69,11 @@ class SimulatedThreads:
         while self._idle_thread_count and self._queued_tasks and not self._is_stalled:
             self._idle_thread_count -= 1
             work, done = self._queued_tasks.popleft()
-            self._clock.callLater(
-                self._random.random() * WAKEUP_DELAY_SECONDS_MAX, self._run_task, work, done
-            )
+            seconds = self._random.random() * WAKEUP_DELAY_SECONDS_MAX + self._sample_delay()
+            self._clock.callLater(seconds, self._run_task, work, done)
+
+    def _sample_delay(self) -> float:
+        return self._random.expovariate(1 / self.random_delay_seconds) if self.random_delay_seconds else 0.0
 
     def _run_task(self, work: Callable[[], Any], done: Deferred[Any]) -> None:
         before = self._simulated_files.total_latency_seconds
@@ -73,9 +82,14 @@ class SimulatedThreads:
         except Exception:
             result = Failure()
         seconds = self._simulated_files.total_latency_seconds - before + self.extra_delay_seconds
-        self._clock.callLater(seconds, self._finish_task, result, done)
+        self._clock.callLater(seconds + self._sample_delay(), self._finish_task, result, done)
 
     def _finish_task(self, result: Any, done: Deferred[Any]) -> None:
         self._idle_thread_count += 1
         self._start_queued_tasks()
         done.callback(result)  # a Failure runs the errbacks
+
+
+def _notify(result: Any, callback: Callable[[], None]) -> Any:
+    callback()
+    return result
