@@ -81,7 +81,7 @@ CAUGHT: Mapping[str, Caught] = {
         (Rule.KEPT, Rule.DURABLE, DATA_LOST), ("crash", "crash-all"), (1, 2, 3), 1
     ),
     "detects_startup_trusting_data_after_a_failed_sync": Caught(
-        (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (3, 26, 69), 1
+        (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (17, 31, 34), 1
     ),
     "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (1, 3, 13, 18)),
     "detects_entry_applied_twice_after_restart": Caught((HISTORIES_DIFFER,), ("crash", "kill"), (2, 3, 4)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
@@ -26,9 +27,12 @@ if TYPE_CHECKING:
     from twistedetcd.server.member import EtcdServer
     from twistedetcd.testing.simulation.cluster import Cluster
     from twistedetcd.testing.simulation.machine import Machine
+    from twistedetcd.testing.simulation.process import MemberProcess
 
 HISTORY_READ_TIMEOUT_SECONDS = 10.0
 """Timeout for reading one member's history."""
+JOB_TIMEOUT_SECONDS = 20.0
+"""Timeout for a member of an idle cluster to have no storage job in progress."""
 
 
 class UnreadableMemberError(Exception):
@@ -61,6 +65,36 @@ def check_membership(cluster: Cluster) -> None:
             )
         if machine.stopped_after_removal:
             cluster.world.problem(machine.name, "was notified of its removal but is still a member")
+
+
+def check_jobs_end(cluster: Cluster) -> None:
+    """Check that each member of an idle cluster finishes its storage jobs, and closes their readers."""
+    for machine in cluster.machines:
+        process = machine.process
+        assert process is not None and process.store_monitor is not None, "the member must be running"
+        if cluster.wait_until(partial(_has_no_job, process), JOB_TIMEOUT_SECONDS):
+            process.store_monitor.check_no_flush_waits()
+        else:
+            cluster.world.problem(machine.name, f"never ended {' and '.join(_list_jobs(process))}")
+
+
+def _has_no_job(process: MemberProcess) -> bool:
+    return not _list_jobs(process)
+
+
+def _list_jobs(process: MemberProcess) -> list[str]:
+    assert process.assembly is not None and process.store_monitor is not None, "the member must be running"
+    member = process.assembly.member
+    # The write buffer's own transaction counts as a long read until the first commit renews it.
+    long_reads = process.assembly.disk.backend.long_reads.keys() - {member.pending._backend_view}
+    is_running_by_job = {
+        "a commit": process.store_monitor.is_committing or member.pending.operations,
+        "a compaction": member.store.unfinished_compaction is not None,
+        "a defragmentation": member.defragmentation.running,
+        "an installation": member.snapshot_transfer.is_installing_snapshot,
+        "a read": member.store.reading or long_reads,
+    }
+    return [job for job, is_running in is_running_by_job.items() if is_running]
 
 
 def check_no_leftover_files(cluster: Cluster) -> None:

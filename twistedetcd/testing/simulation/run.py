@@ -25,11 +25,14 @@ from twistedetcd.testing.simulation.clients import WorkloadClient
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
 from twistedetcd.testing.simulation.ending import (
     UnreadableMemberError,
+    check_jobs_end,
     check_membership,
     check_no_leftover_files,
     read_member_history,
 )
+from twistedetcd.testing.simulation.flags import MEMBER_FLAG_CHOICES, OPERATOR_FLAG_CHOICES, choose_flags
 from twistedetcd.testing.simulation.geography import GEOGRAPHIES, place_machines
+from twistedetcd.testing.simulation.housekeeping import check_no_false_damage, record_automatic_compactions
 from twistedetcd.testing.simulation.impatient import ImpatientClient
 from twistedetcd.testing.simulation.keepers import LeaseKeeper
 from twistedetcd.testing.simulation.malformed import MalformedClient
@@ -69,20 +72,6 @@ LEASE_GRACE_SECONDS = 6.0
 CLOCK_DRIFT_MAX = 0.006
 """Upper bound on the relative drift of a machine's clock."""
 
-MEMBER_FLAG_CHOICES: Mapping[str, Sequence[str]] = {
-    "snapshot-count": ("20", "60", "200"),
-    "snapshot-catchup-entries": ("1", "5", "20", "", "", ""),
-    "max-wals": ("1", "2", "5"),
-    "max-snapshots": ("1", "2", "5"),
-    "compaction-batch-limit": ("3", "1000"),
-    "watch-progress-notify-interval": ("1s", "10s"),
-    "backend-batch-interval": ("10ms", "", "2s"),
-    "backend-batch-limit": ("1", "10", "10000"),
-    "pre-vote": ("true", "true", "false"),
-    "feature-gates": ("LeaseCheckpoint=true", "LeaseCheckpoint=false"),
-}
-"""Candidate values of server flags; each seed picks one value per flag. An empty one leaves it unset."""
-
 COUNTED_LOG_TEXTS: Mapping[str, str] = {
     "bytes of log behind": "holds_exceeded",
     "cannot keep the log": "log_files_failed",
@@ -102,6 +91,7 @@ class SimulationResult:
         counts: Statistics, such as the numbers of calls and restarts.
         transcript: The event log, if enabled.
         faults: The number of faults that `Nemesis` injected, by kind, if the scenario reports them.
+        overlaps: How often each pair of storage jobs met, if the scenario counts that.
     """
 
     seed: int
@@ -110,6 +100,7 @@ class SimulationResult:
     counts: Counter[str]
     transcript: Transcript | None
     faults: Counter[str] = field(default_factory=Counter)
+    overlaps: Counter[frozenset[str]] = field(default_factory=Counter)
 
     @property
     def passed(self) -> bool:
@@ -131,6 +122,8 @@ class Simulation:
 
     has_membership_operator = True
     """Whether members are added by `MembershipOperator`."""
+    has_load_phases = True
+    """Whether `CatchUpPhase` and `BurstPhase` follow the faults. They need space in the store."""
 
     def __init__(
         self,
@@ -141,9 +134,9 @@ class Simulation:
         extra_flags: Sequence[str] = (),
     ) -> None:
         self.world = world = World(seed, transcript)
-        random = world.random("flags")
-        chosen = {name: random.choice(values) for name, values in MEMBER_FLAG_CHOICES.items()}
-        flags = [f"--{name}={value}" for name, value in chosen.items() if value]
+        flags = choose_flags(world.random("flags"), MEMBER_FLAG_CHOICES)
+        if self.has_membership_operator:
+            flags += choose_flags(world.random("operator's flags"), OPERATOR_FLAG_CHOICES)
         flags += ["--bcrypt-cost=4", *extra_flags]
         world.catch_up_limits = choose_catch_up_limits(world.random("limits"))
         geography = world.random("geography").choice(list(GEOGRAPHIES))
@@ -198,6 +191,9 @@ class Simulation:
             process.peer_transport.streams_records = False
         ReplicationMonitor(process, self._counts)
         AbandonedWriteMonitor(process, self._counts)
+        record_automatic_compactions(process, self.client_history)
+        if self.has_membership_operator:  # The other scenarios damage stores, and duplicate members.
+            check_no_false_damage(process)
 
     def _create_cluster(self, members: int, flags: Sequence[str]) -> Cluster:
         cluster = Cluster(self.world, founding_configs(members, *flags), flags)
@@ -250,7 +246,8 @@ class Simulation:
             world.problem("", f"the cluster did not recover: {cluster.machines}")
             return self._build_simulation_result([])
         healed_at = world.clock.seconds()
-        if self._has_faults:
+        has_load_phases = self._has_faults and self.has_load_phases
+        if has_load_phases:
             self._catch_up_phase.run(self.operator if self.has_membership_operator else None)
         for client in self.clients:
             client.stop()
@@ -270,7 +267,7 @@ class Simulation:
                 done.addErrback(lambda failure: world.problem("", failure.getTraceback()))
         if self.administrator is not None:
             self.administrator.check_permission_enforcement()
-        if self._has_faults and world.random("burst").random() < BURST_PROBABILITY:
+        if has_load_phases and world.random("burst").random() < BURST_PROBABILITY:
             callers = [self._new_caller(name, NetworkConditions()) for name in ("burst", "bystander")]
             BurstPhase(cluster, callers[0], callers[1], self._counts).run()
         return self._build_simulation_result(self._verify_client_history(healed_at))
@@ -317,6 +314,7 @@ class Simulation:
         if not members:
             world.problem("", f"final state could not be read: {results[0] if results else 'no answer'}")
         check_membership(self.cluster)
+        check_jobs_end(self.cluster)
         check_no_leftover_files(self.cluster)
         self._avoiding_members.check_transfers(healed_at)
         led = self._avoiding_members.split_at_transfers(healed_at, world.clock.seconds())

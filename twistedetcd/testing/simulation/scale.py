@@ -12,6 +12,8 @@ from twistedetcd.mvcc import catchup
 from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import log_holds
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
+from twistedetcd.server.revisions import autocompaction
+from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import defragmentation, snapshot_sinks, store_copy
 from twistedetcd.snap import builder, record_stream
 from twistedetcd.startup import coordination
@@ -25,6 +27,9 @@ CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
     (snapshot_sinks, "STREAM_PART_BYTES"): (300, 6000),
     (store_copy, "COPY_BATCH_BYTES_MAX"): (300, 4000),
     (catchup, "CATCH_UP_BATCH_BYTES_MAX"): (100, 1000),
+    (autocompaction, "REVISION_POLL_SECONDS"): (3.0,),
+    (space_policy, "SHRINK_FILE_BYTES_MIN"): (20_000,),
+    (space_policy, "SHRINK_SECONDS"): (10.0, 600.0),
 }
 """Candidate values of the constants that no member can configure; each seed picks one value for each."""
 
