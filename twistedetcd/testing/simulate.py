@@ -16,6 +16,8 @@ from twistedetcd.testing.checks.rules import Rule
 from twistedetcd.testing.seeds import SEEDS_HELP, parse_seeds
 from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode, run_with_total_losses
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
+from twistedetcd.testing.simulation.dense.overlaps import JobPair, format_overlaps
+from twistedetcd.testing.simulation.dense.scenario import DenseSimulation
 from twistedetcd.testing.simulation.drills.scenario import run_drills
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
@@ -89,6 +91,12 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="cause one ordinary disturbance at a time during bursts of writes, and verify that only the "
         "calls which it reaches fail; this ignores --nemesis",
+    )
+    options.add_argument(
+        "--dense",
+        action="store_true",
+        help="run all storage jobs at once, on slow stores near their quota, with an in-process application; "
+        "also print how often the jobs overlapped",
     )
     options.add_argument(
         "--lines",
@@ -174,6 +182,8 @@ def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) 
         return YearSimulation(seed, options.members, transcript).run(options.year)
     if options.drills:
         return run_drills(seed, options.seconds, options.members, transcript=transcript)
+    if options.dense:
+        return DenseSimulation(seed, options.members, options.nemesis, transcript).run(options.seconds)
     if options.auto:
         scenario = run_with_total_losses if options.backups else run_in_auto_mode
     else:
@@ -181,19 +191,23 @@ def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) 
     return scenario(seed, options.seconds, options.members, options.nemesis, transcript=transcript)
 
 
-def _summarize_seed(options: argparse.Namespace, seed: int) -> tuple[str, bool, Counter[str]]:
+def _summarize_seed(
+    options: argparse.Namespace, seed: int
+) -> tuple[str, bool, Counter[str], Counter[JobPair]]:
     outcome = _run_seed(options, seed)
-    return describe(outcome), outcome.passed, outcome.counts
+    return describe(outcome), outcome.passed, outcome.counts, outcome.overlaps
 
 
 def run_all(options: argparse.Namespace) -> int:
     """Run one simulation per seed and print each result; return exit status 1 if any failed, else 0."""
     started, failed, total = time.monotonic(), 0, Counter[str]()
     seeds = options.seeds
+    total_overlaps = Counter[JobPair]()
     with ProcessPoolExecutor(options.jobs, initializer=_reduce_garbage_collection) as pool:
         summaries = pool.map(partial(_summarize_seed, options), seeds)
-        for seed, (text, good, counts) in zip(seeds, summaries, strict=True):
+        for seed, (text, good, counts, overlaps) in zip(seeds, summaries, strict=True):
             print(text, flush=True)
+            total_overlaps += overlaps
             for name, count in counts.items():
                 total[name] = max(total[name], count) if name.startswith("peak_") else total[name] + count
             if not good:
@@ -201,12 +215,14 @@ def run_all(options: argparse.Namespace) -> int:
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
                 replay_options += " --backups" * options.backups + " --auto" * options.auto
-                replay_options += " --drills" * options.drills
+                replay_options += " --drills" * options.drills + " --dense" * options.dense
                 replay_options += f" --year {options.year}" if options.year else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
                     flush=True,
                 )
+    if options.dense:
+        print(format_overlaps(total_overlaps))
     counts_text = ", ".join(f"{name} {count}" for name, count in total.items())
     elapsed = time.monotonic() - started
     length = f"{options.year} days" if options.year else f"{options.seconds:g} s"
@@ -221,10 +237,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser().error("--year already has self-management and backups")
     if options.drills and (options.year or options.auto or options.backups or options.members < 3):
         parser().error("--drills needs at least three members, and excludes --year, --auto and --backups")
+    if options.dense and (options.year or options.auto or options.backups or options.drills):
+        parser().error("--dense excludes --year, --auto, --backups and --drills")
     if options.seeds is not None:
         return run_all(options)
     outcome = _run_seed(options, options.seed, transcript=True)
     print(describe(outcome, options.lines))
+    if options.dense:
+        print(format_overlaps(outcome.overlaps))
     return int(not outcome.passed)
 
 

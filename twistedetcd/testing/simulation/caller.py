@@ -32,7 +32,7 @@ _ERRORS_REQUIRING_LOGIN = {
     error.message for error in (AuthOldRevisionError, InvalidAuthTokenError, UserEmptyError)
 }
 """The error texts that make etcd clients authenticate again."""
-_METHOD_BY_REQUEST_TYPE: dict[type[Message], Method] = {
+METHOD_BY_REQUEST_TYPE: dict[type[Message], Method] = {
     method.request: method for method in reversed([*METHODS.values()])
 }
 """The gRPC method for each request type; the first wins if several share one (Range, RangeStream)."""
@@ -134,7 +134,7 @@ class _PendingCall:
     """An in-flight RPC that expects one response and records its outcome."""
 
     def __init__(self, caller: Caller, machine: Machine, request: Message, timeout_seconds: float) -> None:
-        method = _METHOD_BY_REQUEST_TYPE[type(request)]
+        method = METHOD_BY_REQUEST_TYPE[type(request)]
         self._caller = caller
         self._machine = machine
         self._request = request

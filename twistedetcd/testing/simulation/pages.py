@@ -9,10 +9,18 @@ from typing import NamedTuple
 
 
 class PageLayout(NamedTuple):
-    """The size of a page, and the bytes that each record takes in addition to its key and value."""
+    """
+    The pages of a backend.
+
+    Attributes:
+        page_bytes: The size of a page.
+        record_overhead_bytes: What each record takes in addition to its key and value.
+        fixed_bytes: Stands for data that the workload never touches.
+    """
 
     page_bytes: int
     record_overhead_bytes: int = 0
+    fixed_bytes: int = 0
 
 
 class PageUsage:
@@ -30,7 +38,8 @@ class PageUsage:
         """Each record's page, named by the first key that was put there, and its size."""
         self._record_counts = Counter[bytes]()
         self._last_page, self._last_page_free_bytes = b"", 0
-        self.record_bytes = self.used_bytes = 0
+        self.record_bytes = 0
+        self.used_bytes = layout.fixed_bytes
 
     def write(self, records: Mapping[bytes, bytes | None]) -> None:
         """Add records, or delete those whose value is ``None``."""
@@ -43,7 +52,7 @@ class PageUsage:
                 self._count(*self._places[key], change=1)
 
     def _choose_page(self, key: bytes, size: int) -> bytes:
-        page_bytes, overhead_bytes = self._layout
+        page_bytes, overhead_bytes, _ = self._layout
         size += overhead_bytes
         if size > page_bytes:
             return key
@@ -53,7 +62,7 @@ class PageUsage:
         return self._last_page
 
     def _count(self, page: bytes, size: int, change: int) -> None:
-        page_bytes, overhead_bytes = self._layout
+        page_bytes, overhead_bytes, _ = self._layout
         self.record_bytes += change * size
         self._record_counts[page] += change
         if self._record_counts[page] == max(0, change):  # the page's first record, or its last

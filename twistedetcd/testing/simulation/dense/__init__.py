@@ -1,0 +1,7 @@
+"""
+Seeds in which the jobs that are normally hours apart run all the time, on slow stores near their quota.
+
+``scenario`` adds these to an ordinary seed: requests for maintenance (``maintenance``), an application that
+calls again from each reply (``application``), and faults that begin with a job (``interruptions``).
+``overlaps`` counts which jobs have met.
+"""
