@@ -1,10 +1,11 @@
 """Stale reads to plant in the server. Each is a small change that a maintainer could make by mistake."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from typing import NamedTuple
 from unittest.mock import patch
 
+from tests.simulation.detection import until_faults_end
 from twistedetcd.raft import reads
 from twistedetcd.raft.readonly import ReadIndexQueue
 from twistedetcd.raft.state import Raft
@@ -161,23 +162,13 @@ STALE_READS = {
 }
 
 
-class _FaultsEndedError(Exception):
-    pass
-
-
-class _SimulationWithoutRecovery(Simulation):
-    """Ends with the faults, which halves the time. The whole run catches at least as much."""
-
-    def _wait_for_cluster_recovery(self):
-        raise _FaultsEndedError
-
-
 def catches(name, seed, kinds=tuple(FAULT_KINDS), seconds=SECONDS):
     """Return whether a client sees a stale result in one seed with a planted bug."""
     bug = STALE_READS[name]
-    with bug.plant(), suppress(_FaultsEndedError):
-        simulation = _SimulationWithoutRecovery(seed, bug.members, kinds)
-        simulation.run(seconds)
+    with bug.plant():
+        simulation = Simulation(seed, bug.members, kinds)
+        with until_faults_end(simulation):
+            simulation.run(seconds)
     # A bug that no longer fits the code raises an exception, which must not pass for a miss.
     exceptions = [one for one in simulation.world.problems if "Traceback" in one or "unexpectedly" in one]
     assert not exceptions, f"{name}, seed {seed}: {exceptions[0]}"
