@@ -30,6 +30,7 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.refusal import EndpointFactory
 from twistedetcd.protocols.writing import close_underlying_socket
 from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
@@ -236,7 +237,7 @@ class ClientPorts(Service):
         """Also serve clients on these Twisted server endpoints; raise `MemberError` if one is unusable."""
         for endpoint in endpoints:
             try:
-                port = await serverFromString(self._reactor, endpoint).listen(self.factory)
+                port = await serverFromString(self._reactor, endpoint).listen(EndpointFactory(self.factory))
             except Exception as error:  # each kind of endpoint has errors of its own
                 raise MemberError(f"cannot listen on {endpoint}: {error}") from error
             ignore_stale_poll_events(self._reactor, port)
