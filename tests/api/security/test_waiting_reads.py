@@ -3,6 +3,7 @@
 from tests.api.security.test_waits import HOLDER, HOLDER_KEY, SignedTokenCase, WaitCase
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import AuthOldRevisionError, InvalidAuthTokenError, PermissionDeniedError
+from twistedetcd.mvcc import scan
 from twistedetcd.pb.auth_pb2 import Permission
 from twistedetcd.pb.inspect_pb2 import BrowseRequest
 from twistedetcd.pb.rpc_pb2 import (
@@ -14,6 +15,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX
+from twistedetcd.util import work
 
 LARGE_KEY = b"n/large"
 SPAN = RangeRequest(key=b"n/", range_end=b"n0")
@@ -71,6 +73,41 @@ class WaitingReadRules:
         calls = self.postpone_reads()
         self.auth.change_password("ann", b"other")
         self.assertEqual([self.revoked_token_error.message] * len(READS), self.repeat(calls))
+
+    def test_list_of_leases_is_refused_after_the_password_of_an_administrator_has_changed(self):
+        self.auth.grant_role("ann", "root")
+        call = self.begin(LEASES, LeaseLeasesRequest(), (b"token", self.log_in().encode()))
+        self.run_turns()
+        call.replied = None
+        self.auth.change_password("ann", b"other")
+        self.assertEqual([self.revoked_token_error.message], self.repeat([call]))
+
+    def begin_long_reads(self):
+        """Start more reads of several slices than one connection may run at once."""
+        self.patch(work, "SLICE_KEYS", 1)
+        self.patch(scan, "SLICE_KEYS", 1)
+        self.auth.disable()
+        for number in range(20):
+            self.member.intake.propose_internal(kinds.PUT, PutRequest(key=b"n/%d" % number), None)
+        self.run_turns()
+        self.auth.enable()
+        header = (b"token", self.log_in().encode())
+        request = RangeRequest(key=b"n/", range_end=b"n0", serializable=True)
+        calls = [self.begin("/etcdserverpb.KV/Range", request, header) for _ in range(24)]
+        self.assertEqual([], [call for call in calls if call.replied or call.status])
+        return calls
+
+    def test_long_reads_outlive_changes_of_other_users_between_their_slices(self):
+        calls = self.begin_long_reads()
+        self.auth.add_user("bob", b"hash", False)
+        self.running.end_turn()
+        self.assertEqual([], [call.status for call in calls if not call.replied])
+
+    def test_long_reads_are_refused_if_their_permission_is_withdrawn_between_their_slices(self):
+        calls = self.begin_long_reads()
+        self.permit(Permission.WRITE)
+        self.running.end_turn()
+        self.assertEqual({PermissionDeniedError.message}, {call.status[1] for call in calls})
 
     def test_read_is_refused_after_its_permission_was_withdrawn_and_an_inspection_omits_the_keys(self):
         *calls, browse = self.postpone_reads()

@@ -203,9 +203,9 @@ class KV:
     def _read_as_authorized(
         self, read: Callable[[], Work[list[bytes]]], recheck: Recheck
     ) -> Work[list[bytes]]:
-        caller = recheck()
-        assert caller is not None, "it was admitted with authentication"
-        result: list[bytes] = yield from self._access.fail_if_auth_changed(read(), caller.revision)
+        recheck()
+        result = yield from read()
+        recheck()  # A long read also waits between its slices, and may be paused for others.
         return result
 
     def _serve_range(self, call: ServerCall, request: RangeRequest) -> ReadOutcome:

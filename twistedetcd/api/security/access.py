@@ -76,7 +76,10 @@ class Access:
         renewed = self.auth.renew(admitted)
         # Some checks accept a stale JWT, which must not become current by waiting.
         if admitted.revision != admitted_at_revision or renewed.revision != self.auth.revision:
-            return self.check(call, check)
+            current = self.check(call, check)
+            if current.revision < self.auth.revision:
+                raise AuthOldRevisionError
+            return current
         check(renewed)
         return renewed
 
