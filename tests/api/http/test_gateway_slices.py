@@ -177,6 +177,16 @@ class SlicedStreamMessageTests(GatewayCase):
             self.assertEqual(list(range(1, 100)), created_ids(responses))
         self.assertEqual(0, self.site.buffered_body_bytes)
 
+    def test_small_chunks_of_one_read_are_served_over_several_turns_and_before_the_half_close(self) -> None:
+        renewal = b'{"ID":"7"}'
+        count = 4 * incoming.BODY_SLICE_BYTES // len(renewal)
+        protocol, transport = self.open("/v3/lease/keepalive", renewal)
+        protocol.dataReceived(chunk(renewal) * (count - 1) + END)
+        self.assertGreater(self.site.buffered_body_bytes, 2 * incoming.BODY_SLICE_BYTES)
+        self.running.end_turn()
+        self.assertEqual(count, len(results(transport)))
+        self.assertTrue(transport.value().endswith(END))
+
     def test_half_close_waits_for_the_message_before_it(self) -> None:
         renewal = b'{%b"ID":"7"}' % (b'"":0,' * 2 * SLICE_KEYS)
         protocol, chunked = self.open("/v3/lease/keepalive", renewal)

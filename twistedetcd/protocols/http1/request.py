@@ -96,6 +96,7 @@ class Request(SiteRequest):
     _decoding: _Decoding | None = None
     _is_paused_by_application = False
     body_bytes = _buffered_body_bytes = 0
+    _bytes_since_yield = 0
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -221,9 +222,12 @@ class Request(SiteRequest):
             if self.finished:
                 return
             self._set_buffered_body_bytes(held + len(self._undelivered_body))
+            self._bytes_since_yield += len(chunk)
             if self._decoding is not None:
                 self._set_buffered_body_bytes(self._buffered_body_bytes + self._decoding.size_bytes)
-            elif self._undelivered_body:
+            elif self._undelivered_body or self._bytes_since_yield >= BODY_SLICE_BYTES:
+                # Small chunks count together, because one read from the socket can hold thousands.
+                self._bytes_since_yield = 0
                 self._body_slice_timer.start(0, self._deliver_body_slice, receiver)
             elif self.received:
                 receiver.half_closed()
