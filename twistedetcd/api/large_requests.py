@@ -17,6 +17,8 @@ While requests of this total size are being prepared, a further one is prepared 
 
 The member reads nothing meanwhile, which slows the senders down and bounds memory without refusing a call.
 """
+SHORT_REQUEST_BYTES_MAX = 128 * 1024
+"""Requests up to this size need few slices, so they do not queue behind those that take seconds."""
 
 
 class LargeRequests:
@@ -52,6 +54,7 @@ class LargeRequests:
             return outcome
 
         self._pending_bytes += size_bytes
-        preparing = self._member.continue_large_request(work, self)
+        is_short = size_bytes <= SHORT_REQUEST_BYTES_MAX
+        preparing = self._member.continue_large_request(work, (self, is_short))
         call.on_cancelled = cancel
         respond_from_deferred(call, preparing.addBoth(release), serve)

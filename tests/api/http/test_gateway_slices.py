@@ -16,6 +16,7 @@ from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
 from tests.api.http.test_gateway_streams import END, chunk, results
 from tests.api.http.test_gateway_websocket import Browser
 from tests.tiers import extended
+from twistedetcd.api import large_requests
 from twistedetcd.api.http.gateway import call, incoming, mapping
 from twistedetcd.api.http.gateway.sliced_json import SlicedJSONParser
 from twistedetcd.errors import StoppedError
@@ -230,12 +231,30 @@ class SlicedStreamMessageTests(GatewayCase):
     def test_decoding_stops_when_the_client_disconnects(self) -> None:
         protocol, transport = self.open("/v3/watch", LONG_CREATE)
         protocol.connectionLost(Failure(ConnectionDone()))
-        self.assertEqual({}, self.running.member._slow_read_scheduler._unfinished_tasks)
+        self.assertEqual({}, self.running.member._large_request_scheduler._unfinished_tasks)
         self.running.end_turn()
         self.assertEqual((b"", 0), (transport.value(), self.site.buffered_body_bytes))
 
+    def test_decoding_continues_while_an_installation_aborts_the_reads(self) -> None:
+        _, transport = self.open("/v3/watch", LONG_CREATE)
+        member = self.running.member
+        member.replace_store(lambda: (member.applied_index, member.applied_term))
+        self.running.end_turn()
+        self.assertEqual([1], created_ids(results(transport)))
+
+    def test_short_request_of_several_slices_does_not_wait_for_larger_ones(self) -> None:
+        def put(unknown_field_count: int) -> Any:
+            return self.begin("/v3/kv/put", b'{%b"key":"aw=="}' % (b'"":0,' * unknown_field_count))[1]
+
+        self.patch(large_requests, "SHORT_REQUEST_BYTES_MAX", 6 * 2 * SLICE_KEYS)
+        larger = [put(20 * SLICE_KEYS) for _ in range(6)]
+        short = put(2 * SLICE_KEYS)
+        while not short.value():
+            self.running.one_turn()
+        self.assertEqual([], [transport for transport in larger if transport.value()])
+
     def test_stream_and_its_watches_end_if_the_member_aborts_the_decoding(self) -> None:
         _, transport = self.open("/v3/watch", LONG_CREATE)
-        self.running.member._slow_read_scheduler.stop()
+        self.running.member._large_request_scheduler.stop()
         self.assertEqual(StoppedError.message, results(transport)[0]["error"]["message"])
         self.assertEqual({}, self.running.member.streams._streams)
