@@ -6,6 +6,7 @@ from contextlib import closing
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario, is_message
 from twistedetcd.api.metrics import server as server_metrics
+from twistedetcd.mvcc import sizes
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
@@ -250,6 +251,13 @@ class SingleMemberMeasurementTests(MeasurementScenario):
         self.assembly(machine).disk.backend.target.write(repair)
         self.write_keys(1)
         self.assert_all_clear()
+
+    def test_warning_stays_when_the_next_samples_skip_the_missing_record(self):
+        self.damage(self.leader)
+        self.patch(sizes._Sampler, "weigh", lambda sampler, record_key: len(record_key))
+        self.write_keys(1)
+        self.run_for(60)
+        self.assertIn("damage", self.warnings_by_kind())
 
     def test_warning_stays_when_the_store_is_too_small_to_be_measured(self):
         self.damage(self.leader)

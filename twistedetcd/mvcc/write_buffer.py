@@ -34,6 +34,16 @@ KEYS_ONLY_BYTES_PER_READ_MAX = 1024 * 1024  # the same for records whose values 
 BucketWrites = dict[bytes, bytes | None]
 
 
+class MissingRecordError(BackendError):
+    """The index lists the record at ``record_key``, but the backend does not have it."""
+
+    def __init__(self, record_key: bytes) -> None:
+        super().__init__(
+            f"the store is damaged: indexed record {record_key.hex()} is missing from the backend"
+        )
+        self.record_key = record_key
+
+
 @implementer(IOverlay)
 class WriteBuffer:
     """
@@ -153,9 +163,7 @@ class WriteBuffer:
                     return record
             record = self._backend_view.get(KEY, record_key)
             if record is None:
-                raise BackendError(
-                    f"the store is damaged: indexed record {record_key.hex()} is missing from the backend"
-                )
+                raise MissingRecordError(record_key)
             if cache:
                 self._cache_record(record_key, record)
         return record

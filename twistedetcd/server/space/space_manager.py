@@ -238,6 +238,6 @@ class SpaceManager:
 
     def _on_failure(self, failure: Failure) -> None:
         # The next round handles a lost proposal, another member's compaction, or the lack of a leader.
-        # A measurement that cannot read the store raises a warning, and a failed commit stops the member.
+        # A measurement that cannot read the store raises a warning.
         if self._timer.is_pending and not failure.check(EtcdError, BackendError):
             self._log.failure("failed to make space under the quota", failure)

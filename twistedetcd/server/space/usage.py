@@ -11,6 +11,8 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.mvcc.sizes import RecordSizes
+from twistedetcd.mvcc.write_buffer import MissingRecordError
+from twistedetcd.schema import KEY
 from twistedetcd.server.member import MemberState, StorageComponents
 from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.logger import Logger
@@ -68,11 +70,12 @@ class UsageEstimator:
         self._packed_overhead = 1.0
         self._pause_ends_at = -inf
         self._read_error = ""
+        self._missing_record_key: bytes | None = None
         storage.defragmentation.on_switched.append(self._on_defragmented)
-        storage.snapshot_transfer.on_snapshot_loaded.append(lambda _: self._on_store_replaced())
+        storage.snapshot_transfer.on_snapshot_loaded.append(lambda _: self._clear_read_error())
 
     def warnings(self) -> Iterator[MemberWarning]:
-        """Warn from a measurement that cannot read a record until one succeeds, or the store is replaced."""
+        """Warn once a measurement cannot read a record, until that is readable, or the store is replaced."""
         if self._read_error:
             yield MemberWarning(
                 WarningKind.DAMAGE,
@@ -82,8 +85,9 @@ class UsageEstimator:
                 subject="measurement",
             )
 
-    def _on_store_replaced(self) -> None:
+    def _clear_read_error(self) -> None:
         self._read_error = ""
+        self._missing_record_key = None
 
     def _uses_share(self, share: float) -> bool:
         return self._write_buffer.size_in_use_bytes() >= share * (self._storage.quota.bytes_max or inf)
@@ -120,7 +124,7 @@ class UsageEstimator:
 
         Raises:
             EtcdError: The member is stopping, or a snapshot has replaced the store.
-            BackendError: A record is missing or unreadable, which `warnings` reports, or a commit has failed.
+            BackendError: A record is missing or unreadable, which `warnings` reports.
         """
         return self._lock.run(lambda: Deferred.fromCoroutine(self._measure(is_urgent, is_packed)))
 
@@ -137,10 +141,10 @@ class UsageEstimator:
         revision, compacted = store.revision, store.compacted
         try:
             records = await self._storage.slow_read_scheduler.run(store.measure_records())
+            self._clear_read_error_unless_missing()
         except BackendError as error:
-            self._read_error = str(error)
+            self._on_read_failed(error)
             raise
-        self._read_error = ""
         overhead = min(BACKEND_OVERHEAD_MAX, max(1, get_used_bytes()) / max(1, records.total_bytes))
         if is_packed or store.compact_revision < 0:
             self._packed_overhead = overhead
@@ -151,6 +155,19 @@ class UsageEstimator:
         pause_seconds = max(MEASUREMENT_PAUSE_SECONDS_MIN, PAUSE_PER_MEASUREMENT_TIME * (self._now() - began))
         self._pause_ends_at = self._now() + min(pause_seconds, MEASUREMENT_PAUSE_SECONDS_MAX)
         return self._latest
+
+    def _clear_read_error_unless_missing(self) -> None:
+        # A measurement reads only a sample, so it may have succeeded by skipping the missing record.
+        record_key = self._missing_record_key
+        if record_key is None or self._write_buffer.get(KEY, record_key) is not None:
+            self._clear_read_error()
+
+    def _on_read_failed(self, error: BackendError) -> None:
+        if not self._read_error:  # The next attempt may succeed before the warnings are polled.
+            self._log.warn("failed to measure the store's history: {error}", error=str(error))
+        self._read_error = str(error)
+        if isinstance(error, MissingRecordError):
+            self._missing_record_key = error.record_key
 
     def _on_measurement_failed(self, failure: Failure) -> None:
         if not failure.check(EtcdError, BackendError):
