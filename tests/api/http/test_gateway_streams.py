@@ -155,6 +155,7 @@ class StreamTests(GatewayCase):
         protocol, transport = self.open("/v3/watch", CREATE_A)
         for letter in b'{"a":' * 10_000 + b"1" + b"}" * 10_000:
             protocol.dataReceived(chunk(bytes([letter])))
+        self.pump()
         self.assertEqual(0, self.site.buffered_body_bytes)
         self.assertEqual(1, len(results(transport)))
         self.assertFalse(transport.disconnecting)
