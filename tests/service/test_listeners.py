@@ -39,6 +39,7 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeResponse,
 )
 from twistedetcd.protocols.grpc.handlers import unary
+from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.service import EtcdService
 from twistedetcd.sockets import listener_watch
 from twistedetcd.startup import clientports
@@ -145,6 +146,18 @@ class ListenerTests(ServiceCase):
         other.startService()
         failed = yield self.assertFailure(other.ready, MemberError)
         self.assertIn("cannot listen on elsewhere:1: ", str(failed))
+
+    @inlineCallbacks
+    def test_connection_that_is_refused_on_a_wrapping_endpoint_is_closed(self) -> Any:
+        etcd = yield self.started(endpoints=["haproxy:tcp:0:interface=127.0.0.1"])
+        _, port = etcd.client_ports
+        self.patch(ClientPortFactory, "buildProtocol", lambda factory, address: None)
+
+        def connect_and_read() -> None:
+            with socket.create_connection(("127.0.0.1", port.getHost().port), timeout=30.0) as connection:
+                connection.recv(1)
+
+        yield self.assertFailure(deferToThread(connect_and_read), ConnectionResetError)
 
     @extended
     @inlineCallbacks
