@@ -205,7 +205,10 @@ class KV:
     ) -> Work[list[bytes]]:
         recheck()
         result = yield from read()
-        recheck()  # A long read also waits between its slices, and may be paused for others.
+        caller = recheck()  # A long read also waits between its slices, and may be paused for others.
+        assert caller is not None, "it was admitted with authentication"
+        # As in etcd, a stale JWT fails even a transaction that needs no permission.
+        self._access.require_auth_revision(caller.revision)
         return result
 
     def _serve_range(self, call: ServerCall, request: RangeRequest) -> ReadOutcome:

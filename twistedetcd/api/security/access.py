@@ -272,9 +272,13 @@ class Access:
     def fail_if_auth_changed(self, work: Work[Any], revision: int) -> Work[Any]:
         """Run ``work``, and reject its result if the auth revision is no longer ``revision``."""
         result = yield from work
+        self.require_auth_revision(revision)
+        return result
+
+    def require_auth_revision(self, revision: int) -> None:
+        """Raise `AuthOldRevisionError` if the auth store has changed since ``revision``, unless that is 0."""
         if self.auth.enabled and revision not in (0, self.auth.revision):
             raise AuthOldRevisionError
-        return result
 
 
 def check_authenticated(caller: Caller) -> None:
