@@ -14,6 +14,8 @@ EXIT_UNSUPPORTED_OPTION = 4
 """Exit status for a flag value that is unsupported or conflicts with another flag."""
 EXIT_INTERRUPTED = 5
 EXIT_BAD_ARGUMENTS = 128
+NOT_UTF8_MESSAGE = "a name, password or URL is not valid UTF-8; only keys and values may hold other bytes"
+"""It does not quote the text, which may be a password."""
 
 
 class CommandError(Exception):
@@ -33,6 +35,12 @@ class CommandError(Exception):
 def bad_arguments_error(message: str) -> CommandError:
     """Return a `CommandError` with the exit status for invalid arguments."""
     return CommandError(message, EXIT_BAD_ARGUMENTS)
+
+
+def is_encoding_error(error: ValueError) -> bool:
+    """Return whether text was not UTF-8.  Protobuf in pure Python wraps the codec's error in its own."""
+    codec_errors = (UnicodeEncodeError, UnicodeDecodeError)
+    return isinstance(error, codec_errors) or isinstance(error.__context__, codec_errors)
 
 
 @contextmanager

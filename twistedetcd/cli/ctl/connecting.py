@@ -8,7 +8,13 @@ from importlib import import_module
 from typing import Any
 
 from twistedetcd.cli.addresses import normalize_endpoint
-from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError, bad_arguments_error
+from twistedetcd.cli.errors import (
+    EXIT_BAD_CONNECTION,
+    NOT_UTF8_MESSAGE,
+    CommandError,
+    bad_arguments_error,
+    is_encoding_error,
+)
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer
 from twistedetcd.errors import TLSFileError
@@ -73,7 +79,7 @@ def connect(
             raise bad_arguments_error(f"open {cause.filename}: {(cause.strerror or '').lower()}") from error
         raise bad_arguments_error(str(error)) from error
     except ValueError as error:
-        raise CommandError(str(error)) from error
+        raise CommandError(NOT_UTF8_MESSAGE if is_encoding_error(error) else str(error)) from error
     if settings["auth-jwt-token"]:
         channel.authenticator.token = settings["auth-jwt-token"]
     return channel

@@ -1,21 +1,36 @@
-"""Password prompts."""
+"""Standard input, and password prompts."""
 
 from __future__ import annotations
 
+import os
 import sys
 
 from twistedetcd.cli.ctl.display import Output
 from twistedetcd.cli.errors import bad_arguments_error
 
 
+def read_line() -> str:
+    """
+    Return the next line of stdin with its newline, or an empty string at EOF.
+
+    The line is decoded like a command-line argument, so `os.fsencode` restores its bytes in every locale.
+    """
+    return "" if sys.stdin is None else os.fsdecode(sys.stdin.buffer.readline())
+
+
+def read_all() -> bytes:
+    """Return the rest of stdin."""
+    return b"" if sys.stdin is None else sys.stdin.buffer.read()
+
+
 def ask_password(prompt: str, output: Output) -> str:
     """Prompt for a password: without echo on a terminal, otherwise by reading a line from stdin."""
-    if sys.stdin.isatty():
+    if sys.stdin is not None and sys.stdin.isatty():
         from getpass import getpass
 
         return getpass(prompt)
     output.write(prompt)
-    password = sys.stdin.readline().rstrip("\r\n")
+    password = read_line().rstrip("\r\n")
     output.write("\n")
     return password
 
@@ -45,4 +60,4 @@ def ask_new_password(name: str, output: Output) -> str:
 
 def read_word_from_stdin() -> str:
     """Read a line from stdin and return its first word."""
-    return next(iter(sys.stdin.readline().split()), "")
+    return next(iter(read_line().split()), "")

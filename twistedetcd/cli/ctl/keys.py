@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import ResponsePrinter
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.keyboard import read_all
 from twistedetcd.cli.errors import EXIT_UNSUPPORTED_OPTION, CommandError, bad_arguments_error
 from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import parse_int, quoted
@@ -141,7 +141,7 @@ def build_put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequ
     elif len(words) > 1:
         value = os.fsencode(words[1])
     else:
-        value = sys.stdin.buffer.read()
+        value = read_all()
         if not value:
             raise bad_arguments_error(MISSING_PUT_VALUE_MESSAGE)
     try:

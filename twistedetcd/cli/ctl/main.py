@@ -15,7 +15,13 @@ from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.ctl.display import Output
 from twistedetcd.cli.ctl.invocation import CommandRuntime, Invocation
 from twistedetcd.cli.ctl.process import ProcessRuntime
-from twistedetcd.cli.errors import EXIT_ERROR, CommandError, exit_on_broken_pipe
+from twistedetcd.cli.errors import (
+    EXIT_ERROR,
+    NOT_UTF8_MESSAGE,
+    CommandError,
+    exit_on_broken_pipe,
+    is_encoding_error,
+)
 from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.errors import EtcdError
@@ -104,6 +110,10 @@ def run(
         return _print_error_message(f"{error}\n", EXIT_ERROR, errors)
     except CommandError as error:
         return _print_error_message(str(error), error.status, errors)
+    except ValueError as error:
+        if not is_encoding_error(error):
+            raise
+        return _print_error_message(NOT_UTF8_MESSAGE, EXIT_ERROR, errors)
     except BrokenPipeError:
         raise
     except OSError as error:

@@ -11,7 +11,9 @@ from importlib import import_module
 from threading import Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from twistedetcd.cli.ctl.keyboard import read_line
 from twistedetcd.cli.errors import CommandError
+from twistedetcd.cli.numbers import quoted
 from twistedetcd.interfaces import IChannel
 
 if TYPE_CHECKING:
@@ -69,7 +71,7 @@ class ProcessRuntime:
 
     def read_stdin_line(self) -> Deferred[str]:
         """Read a line from stdin without blocking the reactor."""
-        return self._run_in_daemon_thread(sys.stdin.readline)
+        return self._run_in_daemon_thread(read_line)
 
     def run_subprocess(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
         """Run a subprocess, and return a Deferred that fires with its exit status."""
@@ -82,6 +84,8 @@ class ProcessRuntime:
                 if isinstance(error, FileNotFoundError) and "/" not in command[0]:
                     reason = "executable file not found in $PATH"
                 raise CommandError(f'exec: "{command[0]}": {reason}') from error
+            except ValueError as error:  # such as a null byte in an argument
+                raise CommandError(f"exec: {quoted(command[0])}: {error}") from error
             return status if status >= 0 else KILLED_EXIT_STATUS
 
         return self._run_in_daemon_thread(run)
@@ -97,7 +101,7 @@ class ProcessRuntime:
             result: ResultT | Failure
             try:
                 result = work()
-            except CommandError:
+            except Exception:  # the caller would otherwise wait for ever
                 result = Failure()
             self.reactor.callFromThread(deferred.callback, result)
 

@@ -42,6 +42,16 @@ def _decode_go_escape(match: re.Match[bytes]) -> bytes:
     return bytes([int(escape[1:], 16) if escape[:1] == b"x" else int(escape, 8)])
 
 
+def trim_space(line: str) -> str:
+    """
+    Remove the white space around a line that is read as UTF-8, whatever the locale.
+
+    In a Latin-1 locale, `str.strip` would take the last byte of a UTF-8 ``à`` for a no-break space.
+    """
+    as_utf8 = os.fsencode(line).decode("utf-8", "surrogateescape")
+    return os.fsdecode(as_utf8.strip().encode("utf-8", "surrogateescape"))
+
+
 def split_quoted_arguments(line: str) -> list[str]:
     """
     Split a line into arguments, honouring single and double quotes.

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from twistedetcd.cli.commands import Command, expand_abbreviation
 from twistedetcd.cli.ctl.display import ResponsePrinter, text
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.keyboard import read_line
 from twistedetcd.cli.ctl.keys import (
     DELETE_FLAGS,
     GET_FLAGS,
@@ -21,7 +21,12 @@ from twistedetcd.cli.ctl.keys import (
     delete_response_lines,
     put_response_lines,
 )
-from twistedetcd.cli.ctl.reading import QUOTED_STRING_PATTERN, decode_go_string, split_quoted_arguments
+from twistedetcd.cli.ctl.reading import (
+    QUOTED_STRING_PATTERN,
+    decode_go_string,
+    split_quoted_arguments,
+    trim_space,
+)
 from twistedetcd.cli.errors import EXIT_INVALID_INPUT, CommandError, bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, CommandLineError, Flag, parse_flags
 from twistedetcd.cli.numbers import parse_int, quoted
@@ -131,12 +136,13 @@ def parse_txn_operation(line: str) -> RequestOp:
 
 def _read_until_blank_line() -> Iterator[str]:
     """Yield lines from stdin up to the next blank line."""
-    while line := sys.stdin.readline():
+    while line := read_line():
         if not line.endswith("\n"):
             break
-        if not line.strip():
+        trimmed = trim_space(line)
+        if not trimmed:
             return
-        yield line.strip()
+        yield trimmed
     raise CommandError("EOF", EXIT_INVALID_INPUT)
 
 
