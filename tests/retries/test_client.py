@@ -8,9 +8,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.client.servers import MemoryDialer, Servers
 from tests.retries.case import WORK, RetryMixin
 from tests.tiers import extended
+from twistedetcd.cli.ctl.mirror_destination import Destination
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
+from twistedetcd.client.txn import put
 from twistedetcd.errors import NoLeaderError, PermissionDeniedError
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.services import METHODS
@@ -114,6 +116,14 @@ class ClientTests(RetryMixin, SynchronousTestCase):
         reading = Deferred.fromCoroutine(call_with_retries(client, lambda: client.range(WORK)))
         self.check_failing("Range")
         self.successResultOf(reading)
+
+    def test_write_of_make_mirror(self):
+        notices = []
+        destination = Destination(self.connect(), 128, notices.append)
+        writing = Deferred.fromCoroutine(destination.write_revision([put("key", WORK)]))
+        self.check_failing("Txn")
+        self.successResultOf(writing)
+        self.assertEqual(1, len(notices))
 
     def test_login(self):
         self.watch = self.connect(user="user", password="password").watch(WORK)

@@ -195,6 +195,18 @@ class WatchStream:
         """Whether a stream is open and, unless it is the first, a member has confirmed the watch on it."""
         return self._watch_call is not None and not self._is_resuming and self._revision_check is None
 
+    @property
+    def first_undelivered_revision(self) -> int:
+        """Where another watch would continue.  Unlike `revision`, it advances while the range is idle."""
+        if self._buffered_events:
+            return self._buffered_events[0].kv.mod_revision
+        return self._last_received_revision + 1
+
+    @property
+    def error(self) -> BaseException | None:
+        """Why the watch has failed.  `next` raises it only after the buffered events."""
+        return None if self._terminal_failure is None else self._terminal_failure.value
+
     # The watch stream.
 
     def _open_stream(self) -> None:

@@ -55,6 +55,7 @@ class FakeProcess:
         programs: The subprocesses that were started, each with its environment.
         status: The exit status of those subprocesses.
         lines: The lines typed while the command runs.
+        has_exited_by_signal: Whether the command has let the interrupt end the process.
     """
 
     def __init__(self, running: MemberHarness) -> None:
@@ -64,6 +65,7 @@ class FakeProcess:
         self.programs: list[tuple[Sequence[str], Mapping[str, str]]] = []
         self.status = 0
         self.lines: list[str] = []
+        self.has_exited_by_signal = False
         self._interrupted: list[Deferred[None]] = []
         self._running = running
 
@@ -94,6 +96,10 @@ class FakeProcess:
         """See `CommandRuntime`."""
         self._interrupted.append(Deferred())
         return self._interrupted[-1]
+
+    def exit_by_signal(self) -> None:
+        """See `CommandRuntime`."""
+        self.has_exited_by_signal = True
 
     def run_subprocess(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
         """See `CommandRuntime`."""

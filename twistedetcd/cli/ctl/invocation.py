@@ -66,6 +66,9 @@ class CommandRuntime(Protocol):
     def when_interrupted(self) -> Deferred[None]:
         """Return a Deferred that fires on SIGINT or SIGTERM; these no longer terminate the process."""
 
+    def exit_by_signal(self) -> None:
+        """Let the signal that fired `when_interrupted` end the process.  Returns if it is ignored (PID 1)."""
+
     def run_subprocess(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
         """
         Run a subprocess.

@@ -28,6 +28,7 @@ class ProcessRuntime:
     """A command's access to the real reactor, network, signals and stdin. Lazy imports keep startup fast."""
 
     _is_debug_log_started = False
+    _received_signal: int = signal.SIGINT
 
     @cached_property
     def reactor(self) -> Any:
@@ -61,13 +62,21 @@ class ProcessRuntime:
 
         deferred: Deferred[None] = Deferred()
 
-        def on_interrupt_signal() -> None:
+        def on_interrupt_signal(number: int) -> None:
             if not deferred.called:
+                self._received_signal = number
                 deferred.callback(None)
 
         for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda number, frame: self.reactor.callFromThread(on_interrupt_signal))
+            signal.signal(
+                number, lambda number, frame: self.reactor.callFromThread(on_interrupt_signal, number)
+            )
         return deferred
+
+    def exit_by_signal(self) -> None:
+        """Die from the received signal, which shells and systemd tell apart from a failure."""
+        signal.signal(self._received_signal, signal.SIG_DFL)
+        signal.raise_signal(self._received_signal)
 
     def read_stdin_line(self) -> Deferred[str]:
         """Read a line from stdin without blocking the reactor."""

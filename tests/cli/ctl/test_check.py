@@ -1,44 +1,11 @@
-"""The ``check`` and ``make-mirror`` commands."""
+"""The ``check perf`` and ``check datascale`` commands."""
 
 from __future__ import annotations
 
 from unittest import mock
 
-from tests.cli.ctl import STILL_RUNNING, CtlCase
+from tests.cli.ctl import CtlCase
 from twistedetcd.cli.ctl import check, endpoints
-
-
-class MirrorTests(CtlCase):
-    """These tests mirror keys to another prefix of the same cluster."""
-
-    def test_mirror_copies_existing_keys_then_changes_under_the_new_prefix(self) -> None:
-        for number in range(5):
-            self.run_ok(f"put a/{number} {number}")
-        self.run_ok("put b 1")
-        self.call_later(1.0, self.running.put, b"a/new")
-        self.call_later(2.0, self.delete, b"a/1")
-        self.process.seconds_max = 31.0
-        result = self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=copy/ --max-txn-ops=2")
-        self.assertEqual((STILL_RUNNING, "7\n", ""), result)
-        self.assertEqual("0\n2\n3\n4\nv\n", self.run_ok("get copy/ --prefix --print-value-only"))
-
-    def test_max_txn_ops_of_zero_means_no_limit(self) -> None:
-        self.run_ok("put a/1 1")
-        self.call_later(1.0, self.running.put, b"a/new")
-        result = self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=copy/ --max-txn-ops=0")
-        self.assertEqual(STILL_RUNNING, result.status)
-        self.assertEqual("1\nv\n", self.run_ok("get copy/ --prefix --print-value-only"))
-
-    def test_mirror_with_start_revision_copies_only_later_changes(self) -> None:
-        self.run_ok("put a/1 1")
-        self.run_ok("put a/2 2")
-        self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=copy/ --rev=3")
-        self.assertEqual("copy/2\n2\n", self.run_ok("get copy/ --prefix"))
-
-    def test_mirror_rejects_missing_destination_and_conflicting_prefix_flags(self) -> None:
-        self.assertEqual("make-mirror takes one destination argument", self.run_failing("make-mirror", 128))
-        reason = self.run_failing("make-mirror a --no-dest-prefix --dest-prefix=b", 128)
-        self.assertIn("cannot be set at the same time", reason)
 
 
 class CheckTests(CtlCase):
