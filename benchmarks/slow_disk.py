@@ -28,7 +28,7 @@ from benchmarks.client.messages import GRANT, KEEP_ALIVE, PUT, RANGE
 from benchmarks.harness.processes import BenchError, ChildProcesses
 from benchmarks.harness.programs import Program, etcd_program, find_etcds, our_program, with_distinct_names
 from benchmarks.harness.servers import SERVER_ERRORS, Server, start, start_cluster
-from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest
+from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.protocols.grpc.calls import message_prefix
 
 WRITERS = 8
@@ -45,7 +45,7 @@ DISKS = {
 PROBES = {
     "Serializable get": (RANGE, RangeRequest(key=KEY, serializable=True).SerializeToString()),
     "Linearizable get": (RANGE, RangeRequest(key=KEY).SerializeToString()),
-    "Lease renewal": (KEEP_ALIVE, LeaseKeepAliveRequest(ID=LEASE).SerializeToString()),
+    "Lease renewal": (KEEP_ALIVE, messages.renew(LEASE)),
 }
 
 
@@ -81,7 +81,7 @@ def measure(program: Program, members: int, warm_up: float, seconds: float) -> l
     """Return the table cells for one server: puts per second, then the latency of each probe."""
     with TemporaryDirectory(prefix="twistedetcd-bench-") as name, ChildProcesses() as children:
         server = (start if members == 1 else start_cluster)(children, program, Path(name))
-        server.client.call(GRANT, LeaseGrantRequest(ID=LEASE, TTL=3600).SerializeToString())
+        server.client.call(GRANT, messages.grant(LEASE))
         body, put = Path(name, "body"), messages.put(KEY)
         body.write_bytes(message_prefix(len(put)) + put)
         load = ["h2load", "-D", "1h", "-c", str(WRITERS), "-H", "content-type: application/grpc"]

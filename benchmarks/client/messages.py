@@ -14,6 +14,8 @@ MOVE_LEADER = b"/etcdserverpb.Maintenance/MoveLeader"
 VALUE = random.Random(256).randbytes(256)
 FIRST_KEY, RANGE_END = b"bench/", b"bench0"
 """The range that holds every `key`."""
+LEASE_TTL_SECONDS = 3600
+"""Longer than the other rows of a group take, during which nothing renews the lease."""
 
 
 def key(number: int) -> bytes:
@@ -32,6 +34,19 @@ def put_many(numbers: Iterable[int], value: bytes) -> bytes:
 
 def range_one(name: bytes) -> bytes:
     return rpc_pb2.RangeRequest(key=name).SerializeToString()
+
+
+def grant(lease_id: int) -> bytes:
+    return rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=LEASE_TTL_SECONDS).SerializeToString()
+
+
+def renew(lease_id: int) -> bytes:
+    return rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
+
+
+def is_renewed(response: bytes) -> bool:
+    """Return whether a serialized LeaseKeepAliveResponse has the whole TTL of a `grant`."""
+    return rpc_pb2.LeaseKeepAliveResponse.FromString(response).TTL == LEASE_TTL_SECONDS
 
 
 def revision_of(response: bytes) -> int:

@@ -35,6 +35,7 @@ CALIBRATION_SECONDS = 0.3
 OVERHEAD_MS_MAX = 0.4
 """Forwarding costs less. More is a passing load, and correcting for that would leave the link too short."""
 KEY = b"distant"
+LEASE_ID = 1
 
 
 class Request(NamedTuple):
@@ -48,6 +49,7 @@ class Request(NamedTuple):
 
 PUT = Request("put", messages.PUT, messages.put(KEY), revisions=1)
 GET = Request("get", messages.RANGE, messages.range_one(KEY), revisions=0)
+RENEWAL = Request("renewal", messages.KEEP_ALIVE, messages.renew(LEASE_ID), revisions=0)
 
 
 class Case(NamedTuple):
@@ -65,7 +67,7 @@ class Case(NamedTuple):
         )
 
 
-CASES = [Case(request, through_leader) for request in (PUT, GET) for through_leader in (True, False)]
+CASES = [Case(request, through_leader) for request in (PUT, GET, RENEWAL) for through_leader in (True, False)]
 
 
 def _round_trip_row(round_trip_ms: float) -> Row:
@@ -101,8 +103,10 @@ class DistantCluster:
         latencies: list[float] = []
         end = time.perf_counter() + seconds
         while (started := time.perf_counter()) < end or not latencies:
-            member.client.call(request.path, request.message)
+            response = member.client.call(request.path, request.message)
             latencies.append(time.perf_counter() - started)
+            if request is RENEWAL and not messages.is_renewed(response):
+                raise BenchError("the lease was not renewed")
         term = self.leader.leader_term()
         if term is None or term != self.term:
             raise BenchError("the leader changed")
@@ -133,6 +137,7 @@ def _start(session: Session, resources: ExitStack, program: Program) -> DistantC
     leader, follower, _ = members
     # A get must find the key. The put also waits for the leader to take over, so that its term is known.
     leader.client.call(PUT.path, PUT.message)
+    leader.client.call(messages.GRANT, messages.grant(LEASE_ID))
     return DistantCluster(program.name, network, leader, follower, leader.leader_term())
 
 

@@ -46,6 +46,8 @@ from benchmarks.workloads.apiserver import (
 
 KEYS_PER_WRITE = 200  # of --keys
 STEADY_RATE = 50  # the heartbeats of 500 nodes
+RENEWAL_RATE = 100  # a thousand clients, each with a TTL of 30 s
+LEASE_ID = 1
 COUNTED_PUTS = 100
 POLL_SECONDS = 0.005
 KEY = b"followed"
@@ -54,6 +56,11 @@ PUT_REQUEST = messages.put(KEY, MARKER + messages.VALUE[len(MARKER) :])
 FOLLOWER_ROWS = [
     Row(f"three-follower-{name}-{figure}", f"Three members: one client's {title} through a follower", unit)
     for name, title in (("put", "put"), ("get", "get"), ("watch", "put and its watch event"))
+    for figure, unit in (("cpu", "CPU µs"), ("latency", "median µs"))
+]
+RENEWAL_ROWS = [
+    Row(f"three-{role}-renewal-{figure}", f"Three members: {RENEWAL_RATE} renewals/s through {member}", unit)
+    for role, member in (("leader", "the leader"), ("follower", "a follower"))
     for figure, unit in (("cpu", "CPU µs"), ("latency", "median µs"))
 ]
 COUNT_ROWS = [
@@ -150,7 +157,9 @@ def _measure_apiserver(session: Session, writes: int, is_managed: bool, program:
         return [*figures, _wakeups_per_second(members, seconds)]
 
 
-def _repeat(members: list[Server], request: Callable[[], float], seconds: float) -> list[float]:
+def _repeat(
+    members: list[Server], request: Callable[[], float], seconds: float, interval_seconds: float = 0.0
+) -> list[float]:
     """Repeat a request that returns when it was served; return its CPU time and median latency in µs."""
     latencies: list[float] = []
 
@@ -158,6 +167,8 @@ def _repeat(members: list[Server], request: Callable[[], float], seconds: float)
         end = time.perf_counter() + seconds
         while (started := time.perf_counter()) < end or not latencies:
             latencies.append(request() - started)
+            if interval_seconds:
+                time.sleep(max(0.0, started + interval_seconds - time.perf_counter()))
 
     return [1e6 * _cpu_seconds_of(members, work) / len(latencies), 1e6 * median(latencies)]
 
@@ -186,6 +197,25 @@ def _measure_follower(session: Session, program: Program) -> list[float]:
         with closing(Watchers(follower.port, [[[KEY]]], certificate.client_context())) as watchers:
             events = watchers.events()
             return figures + repeat(put_and_await_event)
+
+
+def _measure_renewals(session: Session, program: Program) -> list[float]:
+    def renew(member: Server) -> float:
+        response = member.client.call(messages.KEEP_ALIVE, messages.renew(LEASE_ID))
+        served_at = time.perf_counter()
+        if not messages.is_renewed(response):
+            raise BenchError("the lease was not renewed")
+        return served_at
+
+    with _cluster(session, program, is_managed=False) as members:
+        leader, follower, _ = members
+        leader.client.call(messages.GRANT, messages.grant(LEASE_ID))
+        figures: list[float] = []
+        for member in (leader, follower):
+            request = partial(renew, member)
+            _repeat(members, request, session.options.warm_up)
+            figures += _repeat(members, request, session.options.seconds / 2, 1 / RENEWAL_RATE)
+        return figures
 
 
 def _read_counts(members: list[Server]) -> list[int]:
@@ -234,7 +264,8 @@ def group(keys_option: int) -> Group:
         session.compare(plain, session.programs, partial(_measure_apiserver, session, writes, False))
         session.compare(managed, session.programs, partial(_measure_apiserver, session, writes, True))
         session.compare(FOLLOWER_ROWS, session.programs, partial(_measure_follower, session))
+        session.compare(RENEWAL_ROWS, session.programs, partial(_measure_renewals, session))
         countable = [program for program in session.programs if program.python]
         session.compare(COUNT_ROWS, countable, partial(_measure_counts, session))
 
-    return Group("three", [*plain, *managed, *FOLLOWER_ROWS, *COUNT_ROWS], run_group)
+    return Group("three", [*plain, *managed, *FOLLOWER_ROWS, *RENEWAL_ROWS, *COUNT_ROWS], run_group)

@@ -5,7 +5,16 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.harness.processes import BenchError
-from benchmarks.workloads.distance import GET, OVERHEAD_MS_MAX, PUT, Case, DistantCluster, corrected_delay_ms
+from benchmarks.workloads.distance import (
+    GET,
+    OVERHEAD_MS_MAX,
+    PUT,
+    RENEWAL,
+    Case,
+    DistantCluster,
+    corrected_delay_ms,
+)
+from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveResponse
 
 TERM = 2
 
@@ -35,6 +44,12 @@ class DistanceTests(SynchronousTestCase):
     def test_turn_is_invalid_unless_each_put_and_no_get_adds_a_revision(self):
         for request, added in ((PUT, 0), (PUT, 2), (GET, 1)):
             self.assertRaises(BenchError, cluster(added_revisions=added).latency_ms, Case(request, True), 0)
+
+    def test_turn_is_invalid_if_a_renewal_finds_no_lease(self):
+        members = cluster(added_revisions=0)
+        members.leader.client.call.return_value = LeaseKeepAliveResponse(TTL=0).SerializeToString()
+        error = self.assertRaises(BenchError, members.latency_ms, Case(RENEWAL, True), 0)
+        self.assertEqual("the lease was not renewed", str(error))
 
     def test_delay_is_shortened_by_the_cost_of_forwarding_but_not_by_a_passing_load(self):
         self.assertEqual(1.75, corrected_delay_ms(wanted_ms=2, measured_ms=2.25))
