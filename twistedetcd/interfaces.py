@@ -1382,6 +1382,12 @@ class IRaftReceiver(Interface):
         """
         Handle an RPC that a peer made with `IPeerTransport.ask`, and return the response body.
 
+        Args:
+            sender: The peer that made the RPC.  A leader may count it toward a quorum, so pass on only
+                RPCs that are addressed to this member.
+            kind: The name of the RPC.
+            body: The encoded request.
+
         Raises:
             EtcdError: The RPC is rejected.  The peer's `IPeerTransport.ask` fails with this error.
         """

@@ -1,4 +1,4 @@
-"""A follower's ReadIndex request counts as its confirmation of the leader."""
+"""A follower's ReadIndex request, or its batch of renewals, counts as its confirmation of the leader."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.raft.network import Network
 from tests.raft.test_commit_responses import LossyNetwork
 from twistedetcd.raft.types import (
+    NO_MEMBER,
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
@@ -31,6 +32,17 @@ class FollowerReadTests(SynchronousTestCase):
         self.network.run_until_idle()
         return [message.type for message in self.network.delivered]
 
+    def is_confirmed_by_rpc(self, sender, recipient=LEADER):
+        return self.network[recipient].node.is_leadership_confirmed_by(sender)
+
+    def test_rpc_confirms_only_a_leader_and_only_if_another_voter_sent_it(self):
+        self.start(3)
+        self.assertTrue(self.is_confirmed_by_rpc(FOLLOWER))
+        self.assertFalse(self.is_confirmed_by_rpc(FOLLOWER, recipient=OTHER))
+        stranger = 9
+        for sender in (LEADER, NO_MEMBER, stranger):
+            self.assertFalse(self.is_confirmed_by_rpc(sender), sender)
+
     def test_among_three_voters_a_read_takes_one_round_trip(self):
         self.start(3)
         self.network.propose(LEADER, b"x")
@@ -43,6 +55,7 @@ class FollowerReadTests(SynchronousTestCase):
             self.network.isolate(LEADER, FOLLOWER)
             self.assertIn(MessageType.READ_INDEX, self.read(FOLLOWER))
             self.assertEqual([], self.network[FOLLOWER].reads, voter_count)
+            self.assertFalse(self.is_confirmed_by_rpc(FOLLOWER), voter_count)
 
     def test_in_a_joint_configuration_the_two_must_be_a_quorum_of_both_halves(self):
         outgoing, incoming = OTHER, 4
@@ -61,6 +74,7 @@ class FollowerReadTests(SynchronousTestCase):
             self.network.isolate(LEADER, member)
             self.assertIn(MessageType.READ_INDEX, self.read(member))
             self.assertEqual(is_confirmed, bool(self.network[member].reads), member)
+            self.assertEqual(is_confirmed, self.is_confirmed_by_rpc(member), member)
 
     def test_request_of_a_learner_confirms_nothing(self):
         self.start(3)
@@ -73,6 +87,7 @@ class FollowerReadTests(SynchronousTestCase):
         self.network.isolate(LEADER, 4)
         self.assertIn(MessageType.READ_INDEX, self.read(4))
         self.assertEqual([], learner.reads)
+        self.assertFalse(self.is_confirmed_by_rpc(4))
 
     def test_deposed_leader_is_not_asked_by_a_follower_that_voted_for_its_successor(self):
         self.start(3)
@@ -143,5 +158,7 @@ class FollowerReadTests(SynchronousTestCase):
                     if message.to != OTHER and message.type is not MessageType.APP_RESP:
                         self.network[message.to].node.step(message)
         self.assertEqual([MessageType.READ_INDEX], self.read(LEADER))
+        self.assertFalse(self.is_confirmed_by_rpc(LEADER, recipient=FOLLOWER))
         self.network.tick(FOLLOWER)
+        self.assertTrue(self.is_confirmed_by_rpc(LEADER, recipient=FOLLOWER))
         self.assertEqual([ReadState(self.network.committed(FOLLOWER), b"read")], self.network[LEADER].reads)

@@ -7,10 +7,12 @@ from unittest.mock import patch
 
 from tests.simulation.detection import until_faults_end
 from twistedetcd.raft import reads
+from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.readonly import ReadIndexQueue
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.readindex import ReadIndex, ReadKind
+from twistedetcd.server.messaging.receiver import PeerReceiver
 from twistedetcd.testing.checks import History, Rule, check
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS
 from twistedetcd.testing.simulation.run import Simulation
@@ -137,6 +139,18 @@ def renew_without_confirming_leadership():
     return patch.object(ReadIndex, "add", at_once_for_renewals)
 
 
+def take_the_renewal_shortcut_for_any_voter():
+    return patch.object(
+        RawNode,
+        "is_leadership_confirmed_by",
+        lambda node, sender: sender in node.status().configuration.voters,
+    )
+
+
+def take_the_renewal_shortcut_for_a_held_or_blocked_sender():
+    return patch.object(PeerReceiver, "_accepts_raft_messages_from", lambda receiver, sender: True)
+
+
 class StaleRead(NamedTuple):
     """A bug, and the size of the cluster in which to look for it."""
 
@@ -159,6 +173,8 @@ STALE_READS = {
     "before-apply": StaleRead(read_without_waiting_for_the_index, members=3),
     "one-entry-early": StaleRead(read_one_entry_before_the_index_is_applied, members=3),
     "deposed-renewal": StaleRead(renew_without_confirming_leadership, members=3),
+    "renewal-among-five": StaleRead(take_the_renewal_shortcut_for_any_voter, members=5),
+    "renewal-for-held-sender": StaleRead(take_the_renewal_shortcut_for_a_held_or_blocked_sender, members=3),
 }
 
 

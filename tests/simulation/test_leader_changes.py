@@ -197,10 +197,10 @@ class LeaseTests(LeaderChangeScenario):
         self.assertLess(len(requests), 40 * REQUEST_TIMEOUT_SECONDS)
 
     def test_renewal_is_repeated_if_the_leader_loses_the_entry_that_clears_its_checkpoint(self):
-        handlers = self.assembly(self.old).member.clustering.peers.rpc.handlers
+        handlers = self.assembly(self.old).member.clustering.peers.rpc.handlers_with_sender
         handler = handlers[RENEW_BATCH_RPC.name]
 
-        def fail_once(body):
+        def fail_once(body, sender):
             handlers[RENEW_BATCH_RPC.name] = handler
             raise LeaderFailedError
 

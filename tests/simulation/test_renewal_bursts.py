@@ -16,7 +16,8 @@ class RenewalBurstTests(MembershipScenario):
             self.send_request(pb.LeaseGrantRequest(ID=lease, TTL=100 + lease), self.leader)
         self.run_for(1.0)
         self.follower = self.followers[0]
-        self.handlers = self.assembly(self.leader).member.clustering.peers.rpc.handlers
+        self.rpc = self.assembly(self.leader).member.clustering.peers.rpc
+        self.handlers = self.rpc.handlers_with_sender
 
     def burst(self, leases):
         """Send renewals on a new stream; the returned list gets the responses, then the status."""
@@ -41,13 +42,14 @@ class RenewalBurstTests(MembershipScenario):
         for leases, outcome in zip(bursts, outcomes, strict=True):
             self.assertEqual([*((n, 100 + n if n > 0 else 0) for n in leases), Code.OK], outcome)
 
-    def count_calls(self, kind):
-        calls, handler = [], self.handlers[kind.name]
-        self.handlers[kind.name] = lambda body: calls.append(body) or handler(body)
+    def count_calls(self, handlers, kind):
+        calls, handler = [], handlers[kind.name]
+        handlers[kind.name] = lambda *arguments: calls.append(arguments) or handler(*arguments)
         return calls
 
     def test_burst_of_lease_renewals_from_one_client_is_forwarded_to_the_leader_in_batches(self):
-        singles, batches = self.count_calls(RENEW_RPC), self.count_calls(RENEW_BATCH_RPC)
+        singles = self.count_calls(self.rpc.handlers, RENEW_RPC)
+        batches = self.count_calls(self.handlers, RENEW_BATCH_RPC)
         self.check_bursts(1, 3000)
         self.assertEqual([], singles)
         self.assertLess(len(batches), 100)
@@ -63,7 +65,7 @@ class RenewalBurstTests(MembershipScenario):
         self.check_bursts(2, 1500, meanwhile=lambda: self.crash_and_hold(self.leader))
 
     def test_overloaded_leader_delays_renewals_beyond_the_request_timeout(self):
-        def refuse(body):
+        def refuse(body, sender):
             raise TooManyRequestsError
 
         handler, self.handlers[RENEW_BATCH_RPC.name] = self.handlers[RENEW_BATCH_RPC.name], refuse

@@ -27,10 +27,12 @@ FAULT_AND_FIRST_SEED = {
     "before-apply": ("delay", 1),
     "one-entry-early": ("delay", 1),
     "deposed-renewal": ("failover", 1),
+    "renewal-among-five": ("failover", 1),
 }
 CAUGHT_ELSEWHERE = {
     "context-after-restart",  # by tests.simulation.test_read_contexts
     "shortcut-for-learner",  # by tests.raft.test_mutations
+    "renewal-for-held-sender",  # by tests.simulation.test_forwarded_renewals
 }
 
 

@@ -21,6 +21,7 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.leader import propose_normal_entries
 from twistedetcd.raft.membership import apply_conf_change
+from twistedetcd.raft.reads import is_confirmed_by_rpc
 from twistedetcd.raft.replication import send_append
 from twistedetcd.raft.roles import step, tick
 from twistedetcd.raft.single_member import append_and_commit, mark_persisted_and_applied
@@ -270,6 +271,15 @@ class RawNode:
         if raft.role is Role.LEADER and self.is_sole_voter and raft.has_committed_in_term():
             return raft.log.committed
         return None
+
+    def is_leadership_confirmed_by(self, sender: int) -> bool:
+        """
+        Return whether a peer's request proves, without heartbeats, that this member led when it was sent.
+
+        Args:
+            sender: A peer that sends such requests only to the leader of its own term.
+        """
+        return is_confirmed_by_rpc(self._raft, sender)
 
     def transfer_leader(self, to: int) -> None:
         """Ask the leader to transfer leadership to the member ``to``."""

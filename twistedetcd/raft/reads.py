@@ -11,7 +11,7 @@ from __future__ import annotations
 from twistedetcd.raft.progress import Progress
 from twistedetcd.raft.quorum import VoteResult
 from twistedetcd.raft.state import Raft
-from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, ReadState
+from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, ReadState, Role
 
 PENDING_READS_MAX = 65_536
 """Maximum number of ReadIndex requests pending on a leader.  Further ones are dropped; callers retry."""
@@ -82,6 +82,28 @@ def _is_confirmed_by_sender(raft: Raft, request: Message) -> bool:
     3. A later leader needs the vote of one of them, so it had committed nothing by then.
     """
     return raft.tracker.vote_result({raft.id: True, request.sender: True}) is VoteResult.WON
+
+
+def is_confirmed_by_rpc(raft: Raft, sender: int) -> bool:
+    """
+    Return whether a peer RPC proves that this member still led when the peer sent it.
+
+    The proof above holds for a batch of lease renewals too, although it is no Raft message:
+
+    1. Every renewal in the batch began before the batch was sent.  A later one gets another batch, and a
+       repetition is a new batch.
+    2. Every release sends a batch only to the leader of its own term, and the transport delivers it to no
+       other member.  So neither of the two had seen a later term than this leader's when the renewals began.
+    3. A later leader needs the vote of one of them, so none had been elected by then.  Every grant and
+       revocation that had been acknowledged is therefore in this leader's log.
+    4. A successor may be elected while the batch is in flight.  It starts the TTLs after the renewals began,
+       so each lease still lasts its TTL from the call.
+
+    As for a read, the leader must have committed in its term: until then, its configuration may be outdated.
+    """
+    if raft.role is not Role.LEADER or not raft.has_committed_in_term():
+        return False
+    return raft.tracker.vote_result({raft.id: True, sender: True}) is VoteResult.WON
 
 
 def _respond_to_read(raft: Raft, request: Message, index: int) -> None:

@@ -38,5 +38,5 @@ class TableTests(SynchronousTestCase):
 
 class HandlerTests(ClusterScenario):
     def test_every_handler_of_a_member_has_a_row(self):
-        handlers = self.machine.process.assembly.member.clustering.peers.rpc.handlers
-        self.assertEqual({ETCD_HASH_KV_RPC}, handlers.keys() - NAMES)
+        rpc = self.machine.process.assembly.member.clustering.peers.rpc
+        self.assertEqual({ETCD_HASH_KV_RPC}, {*rpc.handlers, *rpc.handlers_with_sender} - NAMES)

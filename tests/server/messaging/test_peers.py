@@ -36,6 +36,7 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import (
     APPEND_THREAD,
     APPLY_THREAD,
+    NO_MEMBER,
     ConfChange,
     ConfChangeType,
     Entry,
@@ -212,6 +213,11 @@ class PeersCase(SynchronousTestCase):
             snapshot_transfer=self.snapshot_transfer,
             snapshot_sender=self.snapshots,
             hooks=hooks,
+        )
+        self.ignored_peer_sets = (
+            records.origins.refused_peer_ids,
+            records.notes.held_peer_ids,
+            guard.blocked_peer_ids,
         )
         self.peers.start(self.receiver)
 
@@ -463,6 +469,29 @@ class PeerRPCTests(PeersCase):
         self.failureResultOf(self.receiver.answer(ONE, "what", b""), UnsupportedError)
         self.peers.stop()
         self.failureResultOf(self.receiver.answer(ONE, "echo", b""), StoppedError)
+
+    def sender_seen_by_handler(self, peer: int) -> int:
+        self.peers.rpc.handlers_with_sender["sender"] = lambda body, sender: succeed(bytes([sender]))
+        return self.successResultOf(self.receiver.answer(peer, "sender", b""))[0]
+
+    def test_handler_learns_the_sender_only_if_raft_would_get_its_heartbeat_response(self) -> None:
+        for peer_ids in self.ignored_peer_sets:
+            peer_ids.add(ONE)
+            self.assertEqual([NO_MEMBER, TWO], [self.sender_seen_by_handler(peer) for peer in (ONE, TWO)])
+            for peer in (ONE, TWO):
+                self.receiver.receive(Message(MessageType.HEARTBEAT_RESP, to=SELF, sender=peer))
+            self.assertEqual([TWO], [message.sender for message in self.node.stepped])
+            self.node.stepped.clear()
+            peer_ids.discard(ONE)
+
+    def test_handler_does_not_learn_a_sender_that_was_removed(self) -> None:
+        self.change(ConfChangeType.REMOVE_NODE, Member(ONE, ()))
+        self.assertEqual(NO_MEMBER, self.sender_seen_by_handler(ONE))
+
+    def test_rpc_to_this_member_itself_has_no_sender(self) -> None:
+        self.peers.rpc.handlers_with_sender["sender"] = lambda body, sender: succeed(bytes([sender]))
+        response = self.peers.rpc.ask(SELF, VERSION_RPC._replace(name="sender"), b"")
+        self.assertEqual(bytes([NO_MEMBER]), self.successResultOf(response))
 
     def test_leader_rpc_waits_until_a_leader_is_known(self) -> None:
         response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")

@@ -6,7 +6,8 @@ is reported missing, its keys are gone.
 
 A leader may have been deposed unknowingly, so it confirms its leadership through ReadIndex before renewing or
 revoking. It does not wait for its WAL or its apply loop, unless its log changes the lease in question.
-Followers forward renewals to the leader.
+Followers forward renewals to the leader. If the two are a quorum, a batch of them needs no ReadIndex;
+`twistedetcd.raft.reads.is_confirmed_by_rpc` has the proof.
 
 A leader that is deposed meanwhile forwards its own clients' renewals to its successor. Those of a peer it
 refuses, and that peer asks again after a pause. So only the member that received a renewal from its client
@@ -20,7 +21,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -116,7 +117,7 @@ class Leases:
         self._dependencies = dependencies
         peers = dependencies.clustering.peers
         peers.rpc.handlers[RENEW_RPC.name] = self.handle_renewal
-        peers.rpc.handlers[RENEW_BATCH_RPC.name] = self._handle_renewal_batch
+        peers.rpc.handlers_with_sender[RENEW_BATCH_RPC.name] = self._handle_renewal_batch
         self._renewal_forwarder = RenewalForwarder(
             clock.seconds, peers, dependencies.raft, lessor, revoke_retry_seconds
         )
@@ -303,8 +304,10 @@ class Leases:
         )
         return renewal.done
 
-    def _handle_renewal_batch(self, body: bytes) -> Deferred[bytes]:
+    def _handle_renewal_batch(self, body: bytes, sender: int) -> Deferred[bytes]:
         lease_ids = decode_int64s(body)
+        if self.is_leader and self._dependencies.raft.is_leadership_confirmed_by(sender):
+            return succeed(self._renew_batch(lease_ids))
         confirmed: Deferred[None] = Deferred()
         self._confirm_leadership_then_call(lambda: confirmed.callback(None), confirmed.errback)
         return confirmed.addCallback(lambda _: self._renew_batch(lease_ids))

@@ -105,7 +105,12 @@ class PeerRPCKind(NamedTuple):
 RENEW_RPC = PeerRPCKind("lease-renew", ROUND_TRIP, Repeat.IF_UNANSWERED)
 """Takes a lease ID, renews the lease and returns its TTL, or 0 if it is gone. Every member serves it."""
 RENEW_BATCH_RPC = PeerRPCKind("lease-renew-batch", ROUND_TRIP, Repeat.IF_UNANSWERED)
-"""`RENEW_RPC` for many leases. If refused: for this term, renewals are sent one by one."""
+"""
+`RENEW_RPC` for many leases. It counts as a heartbeat response, so it must go only to the leader of its
+sender's term, and hold only renewals that began before it was sent.
+
+If refused: for this term, renewals are sent one by one.
+"""
 TIME_TO_LIVE_RPC = PeerRPCKind("lease-ttl", ROUND_TRIP, Repeat.IF_UNANSWERED)
 """Takes a ``LeaseTimeToLiveRequest``, and returns its response without a header. Every member serves it."""
 PROMOTE_RPC = PeerRPCKind("promote", REST_OF_REQUEST, Repeat.IF_NOT_EXECUTED)

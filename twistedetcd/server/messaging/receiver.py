@@ -28,6 +28,7 @@ from twistedetcd.interfaces import (
 from twistedetcd.raft.types import (
     APPEND_THREAD,
     APPLY_THREAD,
+    NO_MEMBER,
     Entry,
     Message,
     MessageType,
@@ -217,6 +218,15 @@ class PeerReceiver:
             self._node.step(message)
             self._has_unflushed_raft_messages = True
 
+    def _accepts_raft_messages_from(self, sender: int) -> bool:
+        """Return whether `receive` and `_step_node` would pass this peer's messages to Raft."""
+        return not (
+            self._cluster.is_removed(sender)
+            or sender in self._origins.refused_peer_ids
+            or sender in self._notes.held_peer_ids
+            or sender in self._guard.blocked_peer_ids
+        )
+
     def _on_snapshot_received(self, message: Message) -> None:
         self._step_node(message)
         self.received()
@@ -261,11 +271,13 @@ class PeerReceiver:
         """Handle a peer RPC and return a Deferred of the response body."""
         if self._peers.is_stopped:
             return fail(StoppedError())
-        # These two are about their sender, which the other handlers do not need to know.
+        # These two are about their sender, whether or not its Raft messages are accepted.
         if kind == SHUTDOWN_NOTICE_RPC.name:
             self._peers.record_shutdown(sender)
         elif kind == IS_ETCD_RPC_KIND:
             self._guard.record_etcd_member(sender)
         else:
-            return self._peers.rpc.answer(kind, body)
+            # A peer RPC can stand in for a heartbeat response, so it counts only if that response would.
+            accepted_sender = sender if self._accepts_raft_messages_from(sender) else NO_MEMBER
+            return self._peers.rpc.answer(kind, body, accepted_sender)
         return succeed(b"")

@@ -34,6 +34,8 @@ RPC_RETRY_SECONDS = 0.05
 
 RPCHandler = Callable[[bytes], Deferred[bytes]]
 """Handles a peer RPC; rejects it by raising or failing with `EtcdError`."""
+RPCHandlerWithSender = Callable[[bytes, int], Deferred[bytes]]
+"""An `RPCHandler` that also gets the ``sender`` of `RPCDispatcher.answer`."""
 
 
 class RPCDispatcher:
@@ -47,6 +49,7 @@ class RPCDispatcher:
 
     Attributes:
         handlers: The peer RPC handlers, by the name of their kind.
+        handlers_with_sender: The same, for those that need to know the sender.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class RPCDispatcher:
         self._election_seconds = election_seconds
         self.overload_rejections = overload_rejections
         self.handlers: dict[str, RPCHandler] = {}
+        self.handlers_with_sender: dict[str, RPCHandlerWithSender] = {}
         self._leader_rpcs_in_flight = 0
         self._is_stopped = False
 
@@ -72,17 +76,25 @@ class RPCDispatcher:
         """Reject further RPCs from peers, and stop retrying those to the leader."""
         self._is_stopped = True
 
-    def answer(self, kind: str, body: bytes) -> Deferred[bytes]:
-        """Dispatch a peer RPC to its handler and return a Deferred of the response body."""
+    def answer(self, kind: str, body: bytes, sender: int = NO_MEMBER) -> Deferred[bytes]:
+        """
+        Dispatch a peer RPC to its handler and return a Deferred of the response body.
+
+        Args:
+            kind: The name of the RPC.
+            body: The encoded request.
+            sender: The peer that made it, if that peer may count toward a quorum; otherwise ``NO_MEMBER``.
+        """
         if self._is_stopped:
             return fail(StoppedError())
-        handler = self.handlers.get(kind)
-        if handler is None:
-            return fail(UnsupportedError(f"this member does not support the peer RPC {kind!r}"))
         try:
-            return handler(body)
+            if kind in self.handlers_with_sender:
+                return self.handlers_with_sender[kind](body, sender)
+            if kind in self.handlers:
+                return self.handlers[kind](body)
         except EtcdError as error:
             return fail(error)
+        return fail(UnsupportedError(f"this member does not support the peer RPC {kind!r}"))
 
     def timeout_seconds(self, kind: PeerRPCKind, wait_seconds: float = inf) -> float:
         """
