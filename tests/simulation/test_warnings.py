@@ -5,6 +5,7 @@ from contextlib import closing
 
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario, is_message
+from twistedetcd import __version__
 from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.mvcc import sizes
 from twistedetcd.pb import inspect_pb2
@@ -371,6 +372,16 @@ class ThreeMemberTests(WarningScenario):
             [one.subject for one in self.assembly(leader).member.warnings.current()],
             [one.subject for row in response.members for one in row.warnings],
         )
+        self.resume_members(silent)
+
+    def test_each_member_that_responds_reports_its_own_release(self):
+        silent = self.followers[0]
+        expected = {machine.name: __version__ for machine in (self.leader, *self.followers)}
+        expected[silent.name] = ""
+        self.crash_and_hold(silent)
+        for request in (inspect_pb2.WarningsRequest(), inspect_pb2.OverviewRequest()):
+            response = self.request_and_wait(request, self.leader)
+            self.assertEqual(expected, {row.name: row.release for row in response.members})
         self.resume_members(silent)
 
     def test_report_marks_learners(self):

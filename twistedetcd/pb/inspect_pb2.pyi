@@ -181,7 +181,7 @@ class OverviewRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class MemberOverview(_message.Message):
-    __slots__ = ("ID", "name", "client_urls", "is_learner", "error", "applied_index", "size_bytes", "used_bytes", "quota_bytes", "requests", "pending_actions")
+    __slots__ = ("ID", "name", "client_urls", "is_learner", "error", "applied_index", "size_bytes", "used_bytes", "quota_bytes", "requests", "pending_actions", "release")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
@@ -193,6 +193,7 @@ class MemberOverview(_message.Message):
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     PENDING_ACTIONS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     ID: int
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
@@ -204,7 +205,8 @@ class MemberOverview(_message.Message):
     quota_bytes: int
     requests: int
     pending_actions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., is_learner: _Optional[bool] = ..., error: _Optional[str] = ..., applied_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., requests: _Optional[int] = ..., pending_actions: _Optional[_Iterable[str]] = ...) -> None: ...
+    release: str
+    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., is_learner: _Optional[bool] = ..., error: _Optional[str] = ..., applied_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., requests: _Optional[int] = ..., pending_actions: _Optional[_Iterable[str]] = ..., release: _Optional[str] = ...) -> None: ...
 
 class OverviewResponse(_message.Message):
     __slots__ = ("header", "members", "leader", "alarms", "oldest_revision")
@@ -235,20 +237,22 @@ class MemberWarning(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., subject: _Optional[str] = ...) -> None: ...
 
 class MemberWarnings(_message.Message):
-    __slots__ = ("ID", "name", "error", "is_unchecked", "warnings", "is_learner")
+    __slots__ = ("ID", "name", "error", "is_unchecked", "warnings", "is_learner", "release")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     IS_UNCHECKED_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     IS_LEARNER_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     ID: int
     name: str
     error: str
     is_unchecked: bool
     warnings: _containers.RepeatedCompositeFieldContainer[MemberWarning]
     is_learner: bool
-    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., error: _Optional[str] = ..., is_unchecked: _Optional[bool] = ..., warnings: _Optional[_Iterable[_Union[MemberWarning, _Mapping]]] = ..., is_learner: _Optional[bool] = ...) -> None: ...
+    release: str
+    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., error: _Optional[str] = ..., is_unchecked: _Optional[bool] = ..., warnings: _Optional[_Iterable[_Union[MemberWarning, _Mapping]]] = ..., is_learner: _Optional[bool] = ..., release: _Optional[str] = ...) -> None: ...
 
 class WarningsResponse(_message.Message):
     __slots__ = ("header", "members")

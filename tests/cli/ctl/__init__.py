@@ -106,6 +106,10 @@ class FakeProcess:
         self.programs.append((command, environ))
         return succeed(self.status)
 
+    def run_in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
+        """See `CommandRuntime`."""
+        return succeed(work())
+
     def read_stdin_line(self) -> Deferred[str]:
         """See `CommandRuntime`."""
         typed: Deferred[str] = Deferred()

@@ -6,6 +6,8 @@ from unittest.mock import ANY, Mock
 from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.cli.ctl import CtlCase
+from twistedetcd import __version__
+from twistedetcd.cli.ctl import metrics_probe
 from twistedetcd.errors import (
     AuthFailedError,
     NoLeaderError,
@@ -22,7 +24,11 @@ DISK = {"kind": "disk", "message": "It is full."}
 
 
 def channel_that_reports(*members):
-    return Mock(call=lambda *_: succeed(WarningsResponse(members=members)))
+    def call(path, request, seconds):
+        is_list = path.endswith("MemberList")
+        return succeed(MemberListResponse() if is_list else WarningsResponse(members=members))
+
+    return Mock(call=call)
 
 
 def call_etcd(path, request, seconds):
@@ -33,7 +39,8 @@ def call_etcd(path, request, seconds):
 
 class ClusterCheckTests(CtlCase):
     def test_healthy_member_passes(self):
-        self.assertEqual("No warnings; checked 1 of 1 member.\n", self.run_ok("check cluster"))
+        releases = f"Releases: {__version__} ({self.running.member.identity.name})."
+        self.assertEqual(f"{releases}\nNo warnings; checked 1 of 1 member.\n", self.run_ok("check cluster"))
         self.assertTrue(json.loads(self.run_ok("check cluster -w json"))["healthy"])
 
     def test_warning_fails_the_check_even_if_it_names_a_path_that_is_not_utf8(self):
@@ -42,7 +49,11 @@ class ClusterCheckTests(CtlCase):
         member.warnings.poll()
         result = self.run_line("check cluster -w json")
         report = {"id": f"{member.identity.id:x}", "name": member.identity.name, "status": "checked"}
-        report |= {"error": "", "warnings": [{"kind": "disk", "message": "/? is full."}]}
+        report |= {
+            "release": __version__,
+            "error": "",
+            "warnings": [{"kind": "disk", "message": "/? is full."}],
+        }
         self.assertEqual((1, ""), (result.status, result.errors))
         self.assertEqual({"healthy": False, "members": [report]}, json.loads(result.output))
 
@@ -51,7 +62,12 @@ class ClusterCheckTests(CtlCase):
             *(MemberWarnings(name=name, warnings=[DISK]) for name in ("m1", "m2"))
         )
         self.assertEqual(
-            (1, "m1, m2: disk: It is full.\n1 warning; checked 2 of 2 members.\n", ""),
+            (
+                1,
+                "m1, m2: disk: It is full.\nReleases: unknown (m1, m2).\n"
+                "1 warning; checked 2 of 2 members.\n",
+                "",
+            ),
             self.run_line("check cluster"),
         )
         self.assertRegex(self.run_line("check cluster -w table").output, r"m1, m2 \| +disk \| It is full")
@@ -59,17 +75,18 @@ class ClusterCheckTests(CtlCase):
     def test_names_and_messages_cannot_control_the_terminal_or_add_lines(self):
         text = "a\x1b[2J\nNo warnings"
         self.process.channel = channel_that_reports(
-            MemberWarnings(name=text, warnings=[{"kind": text, "message": text}]), MemberWarnings(error=text)
+            MemberWarnings(name=text, release=text, warnings=[{"kind": text, "message": text}]),
+            MemberWarnings(error=text),
         )
         for output_format in ("simple", "table"):
             output = self.run_line(f"check cluster -w {output_format}").output
-            self.assertEqual(4, output.count(r"a\x1b[2J\nNo warnings"), output)
+            self.assertEqual(6, output.count(r"a\x1b[2J\nNo warnings"), output)
 
     def test_silent_member_fails_the_check(self):
         self.process.channel = channel_that_reports(MemberWarnings(), MemberWarnings(ID=255, error="timeout"))
         result = self.run_line("check cluster")
         self.assertEqual(1, result.status)
-        self.assertRegex(result.output, r"^ff: silent: .*timeout.*\n.*checked 1 of 2 members")
+        self.assertRegex(result.output, r"^ff: silent: .*timeout.*\nReleases.*\n.*checked 1 of 2 members")
 
     def test_silence_of_half_of_the_voters_is_reported_as_a_possible_loss_of_the_quorum(self):
         for silent, responding, is_reported in ((1, 2, False), (2, 2, True), (2, 1, True)):
@@ -88,7 +105,9 @@ class ClusterCheckTests(CtlCase):
         self.process.connect = lambda settings, endpoints: (
             new if endpoints == ["new"] else Mock(call=call_etcd)
         )
-        self.assertRegex(self.run_ok("check cluster"), r"^old: unchecked: .*\nNo warnings; checked 1 of 2")
+        self.assertRegex(
+            self.run_ok("check cluster"), r"^old: unchecked: .*\nReleases.*\nNo warnings; checked 1 of 2"
+        )
 
     def test_cluster_without_a_list_of_warnings_does_not_pass(self):
         self.process.channel = Mock(call=call_etcd)
@@ -99,12 +118,68 @@ class ClusterCheckTests(CtlCase):
         self.assertIn("permission denied", self.run_failing("check cluster", 1))
 
 
+class ReleaseTests(CtlCase):
+    """Member ``a`` has the ID 0xa, and the client URLs ``down`` and ``a``."""
+
+    def setUp(self):
+        super().setUp()
+        self.pages = {}
+        self.requested_urls = []
+        self.list_error = None
+        self.patch(metrics_probe, "http_get", self.http_get)
+
+    def http_get(self, ctl, url, path):
+        self.requested_urls.append(url)
+        if url not in self.pages:
+            raise ConnectionRefusedError
+        return self.pages[url]
+
+    def check(self, **reports):
+        members = [MemberWarnings(ID=int(name, 16), name=name, **fields) for name, fields in reports.items()]
+
+        def call(path, request, seconds):
+            if not path.endswith("MemberList"):
+                return succeed(WarningsResponse(members=members))
+            listed = [Member(ID=member.ID, clientURLs=["down", member.name]) for member in members]
+            return fail(self.list_error) if self.list_error else succeed(MemberListResponse(members=listed))
+
+        self.process.channel = Mock(call=call)
+        result = self.run_line("check cluster")
+        return result.status, result.output.splitlines()[-2]
+
+    def test_mixed_cluster_shows_every_release_and_passes(self):
+        self.pages["b"] = 'etcd_server_id{server_id="b"} 1\ntwistedetcd_server_info{version="0.9.0"} 1\n'
+        self.pages["c"] = (
+            'etcd_server_id{server_id="c"} 1\netcd_server_go_version{server_go_version="go1.24"} 1\n'
+            'etcd_server_version{server_version="3.6.17"} 1\n'
+        )
+        self.assertEqual(
+            (0, "Releases: 1.0.0 (a, d), 0.9.0 (b), etcd 3.6.17 (c)."),
+            self.check(a={"release": "1.0.0"}, b={}, c={"is_unchecked": True}, d={"release": "1.0.0"}),
+        )
+
+    def test_member_that_has_reported_its_release_or_is_silent_is_not_asked(self):
+        result = self.check(a={"release": "1.0.0"}, b={"release": "1.0.0"}, c={"error": "timeout"})
+        self.assertEqual((1, "Releases: 1.0.0 (a, b), unknown (c)."), result)
+        self.assertEqual([], self.requested_urls)
+
+    def test_release_is_unknown_unless_the_members_own_metrics_show_it(self):
+        other_member = 'etcd_server_id{server_id="b"} 1\ntwistedetcd_server_info{version="0.9.0"} 1\n'
+        for page in (other_member, 'etcd_server_id{server_id="a"} 1\n', "<html>Log in</html>", ""):
+            self.pages["a"] = page
+            self.assertEqual((0, "Releases: unknown (a)."), self.check(a={}), page)
+
+    def test_release_is_unknown_without_a_member_list(self):
+        self.list_error = NotSupportedForLearnerError()
+        self.assertEqual((0, "Releases: unknown (a)."), self.check(a={}))
+
+
 class EndpointTests(CtlCase):
     """Each endpoint is named after the cluster that it serves, or after its error."""
 
     def setUp(self):
         super().setUp()
-        self.members, self.process.connect = [MemberWarnings(name="m1")], self.connect
+        self.members, self.process.connect = [MemberWarnings(name="m1", release="1")], self.connect
 
     def connect(self, settings, endpoints):
         def call(path, request, seconds):
@@ -126,13 +201,16 @@ class EndpointTests(CtlCase):
         return self.run_line(f"--endpoints={endpoints} check cluster {flags}")
 
     def test_any_number_of_addresses_of_one_cluster_is_no_fault(self):
-        self.assertEqual((0, "No warnings; checked 1 of 1 member.\n", ""), self.check("a1,a2,a1,a-learner"))
+        self.assertEqual(
+            (0, "Releases: 1 (m1).\nNo warnings; checked 1 of 1 member.\n", ""),
+            self.check("a1,a2,a1,a-learner"),
+        )
 
     def test_endpoints_of_another_cluster_fail_the_check_whichever_cluster_reports(self):
         for endpoints, expected in ("a1,a2,b1", r"b1: .*ID b.*ID a"), ("b1,a1,a2", r"a1, a2: .*ID a.*ID b"):
             result = self.check(endpoints)
             self.assertEqual(1, result.status)
-            self.assertRegex(result.output, rf"^{expected}.*\n1 warning; checked 1 of 1")
+            self.assertRegex(result.output, rf"^{expected}.*\nReleases.*\n1 warning; checked 1 of 1")
         report = json.loads(self.check("a1,b1", "-w json").output)
         self.assertFalse(report["healthy"])
         self.assertEqual([{"endpoint": "b1", "status": "other_cluster", "message": ANY}], report["endpoints"])
@@ -140,12 +218,14 @@ class EndpointTests(CtlCase):
     def test_two_clusters_with_the_same_ids_are_told_apart_by_their_urls(self):
         result = self.check("a1,a-twin")
         self.assertEqual(1, result.status)
-        self.assertRegex(result.output, r"^a1, a-twin: other_cluster: .*different clusters.*\n1 warning")
+        self.assertRegex(
+            result.output, r"^a1, a-twin: other_cluster: .*different clusters.*\nReleases.*\n1 warning"
+        )
 
     def test_endpoint_with_other_users_fails_the_check(self):
         result = self.check("a1,denied")
         self.assertEqual(1, result.status)
-        self.assertRegex(result.output, r"^denied: other_cluster: .*\n1 warning")
+        self.assertRegex(result.output, r"^denied: other_cluster: .*\nReleases.*\n1 warning")
 
     def test_silent_member_is_not_to_be_started_if_it_may_run_in_another_cluster(self):
         self.members.append(MemberWarnings(name="m2", error="timeout"))
@@ -154,7 +234,7 @@ class EndpointTests(CtlCase):
     def test_endpoint_that_does_not_respond_is_listed_unless_a_member_is_silent(self):
         result = self.check("a1,down")
         self.assertEqual(0, result.status)
-        self.assertRegex(result.output, r"^down: unchecked: .*refused.*\nNo warnings")
+        self.assertRegex(result.output, r"^down: unchecked: .*refused.*\nReleases.*\nNo warnings")
         self.members.append(MemberWarnings(name="m2", error="timeout"))
         self.assertNotIn("down", self.check("a1,down").output)
 

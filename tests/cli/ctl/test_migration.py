@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from twisted.internet.defer import fail
 
 from tests.cli.ctl import CtlCase
-from twistedetcd.cli.ctl import migration
+from twistedetcd.cli.ctl import metrics_probe, migration
 from twistedetcd.cli.ctl.migration import (
     GO_ETCD_NAME,
     TWISTEDETCD_NAME,
@@ -26,7 +26,8 @@ class MigrationTests(CtlCase):
             "/metrics": 'etcd_server_go_version{server_go_version="go1.24"} 1\n' + metrics,
             "/v2/keys": '{"node":{"nodes":[{"key":"/a"}]}}' if has_v2_keys else '{"node":{}}',
         }
-        self.patch(migration, "http_get", lambda ctl, url, path: pages[path])
+        for module in (migration, metrics_probe):
+            self.patch(module, "http_get", lambda ctl, url, path: pages[path])
 
     def test_migration_check_warns_on_old_etcd_patch_and_fails_on_old_minor_or_v2_keys(self):
         """The check writes nothing."""
@@ -77,7 +78,8 @@ class MigrationTests(CtlCase):
 
     def test_migration_check_fails_before_reading_users_if_a_member_runs_old_twistedetcd(self):
         pages = {"/version": '{"etcdserver":"3.6.14","etcdcluster":"3.6.0"}', "/metrics": ""}
-        self.patch(migration, "http_get", lambda ctl, url, path: pages[path])
+        for module in (migration, metrics_probe):
+            self.patch(module, "http_get", lambda ctl, url, path: pages[path])
         self.patch(
             migration, "_check_auth_compatibility", lambda ctl, survey: self.fail("the users were read")
         )
@@ -93,7 +95,8 @@ class MigrationTests(CtlCase):
                 raise ConnectionResetError
             return served(ctl, url, path)
 
-        self.patch(migration, "http_get", http_get)
+        for module in (migration, metrics_probe):
+            self.patch(module, "http_get", http_get)
         self.assert_verdict(0, "every member runs twistedetcd")
         self.assert_verdict(1, "--http-endpoints", "--to=3.6")
         self.assert_verdict(0, "etcd 3.6.17", "--http-endpoints=http://apart:1")

@@ -21,7 +21,7 @@ from tests.backup.case import utl
 from tests.interop.clusters import Members
 from tests.interop.servers import wait_until
 from tests.tiers import LONG, if_long
-from twistedetcd import sync
+from twistedetcd import __version__, sync
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.client.inspection import parse_dump
 from twistedetcd.client.txn import delete, prefix, put
@@ -400,6 +400,8 @@ class ConsoleTests(BrowserCase):
         self.expect_text("0 failures; last success")
         self.members.kill(self.leader)
         self.expect_text("2 of 3")
+        expect(self.page.get_by_role("row", name=f"{self.leader} No response")).to_contain_text("Unknown")
+        expect(self.page.get_by_role("cell", name=__version__)).to_have_count(2)
         names = {member.ID: member.name for member in self.client.members()}
         wait_until(
             lambda: leader.inner_text() == names.get(self.client.status().leader) != self.leader, "a leader"

@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.python.failure import Failure
 
+from twistedetcd import __version__
 from twistedetcd.api.calls import build_unary_method, peer_wait_seconds, respond_from_deferred
 from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
 from twistedetcd.cluster.members import Member
@@ -109,7 +110,7 @@ class ClusterInspectionAPI:
         return self._encode_with_header(response)
 
     def _encode_local_warnings(self, body: bytes) -> Deferred[bytes]:
-        report = pb.MemberWarnings()
+        report = pb.MemberWarnings(release=__version__)
         for warning in self._member.warnings.current():
             report.warnings.add(kind=warning.kind.value, message=warning.message, subject=warning.subject)
         return succeed(report.SerializeToString())
@@ -123,6 +124,7 @@ class ClusterInspectionAPI:
             quota_bytes=member.quota.reported_quota_bytes,
             requests=self._client_traffic.requests,
             pending_actions=member.automatic_actions.pending.values(),
+            release=__version__,
         )
         return succeed(overview.SerializeToString())
 

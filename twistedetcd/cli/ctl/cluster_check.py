@@ -1,4 +1,4 @@
-"""The ``check cluster`` command, which prints the warnings of all members."""
+"""The ``check cluster`` command, which prints the warnings and releases of all members."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from twistedetcd.cli.ctl.endpoint_clusters import (
 from twistedetcd.cli.ctl.inspection_common import format_table_or_columns, pluralize, print_json_or_lines
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.leader_probe import Probe, Status, probe_endpoints
+from twistedetcd.cli.ctl.member_releases import fill_in_releases
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.retry import UnsentError
@@ -54,6 +55,7 @@ async def _check_cluster_command(ctl: Invocation) -> None:
             raise CommandError("") from error
         report = second_report
     members = report.members
+    await fill_in_releases(ctl, members)
     findings = _find_endpoint_problems(await ask_endpoints_for_cluster(ctl), report)
     is_healthy = not (
         _other_cluster_messages(findings) or any(member.error or member.warnings for member in members)
@@ -176,10 +178,20 @@ def _as_json(member: MemberWarnings) -> dict[str, Any]:
     return {
         "id": f"{member.ID:x}",
         "name": member.name,
+        "release": member.release,
         "status": "silent" if member.error else "unchecked" if member.is_unchecked else "checked",
         "error": member.error,
         "warnings": [{"kind": warning.kind, "message": warning.message} for warning in member.warnings],
     }
+
+
+def _format_releases(members: Sequence[MemberWarnings]) -> str:
+    names_by_release: dict[str, list[str]] = {}
+    for member in members:
+        name = _printable(member.name or f"{member.ID:x}")
+        names_by_release.setdefault(_printable(member.release or "unknown"), []).append(name)
+    groups = [f"{release} ({', '.join(names)})" for release, names in names_by_release.items()]
+    return f"Releases: {', '.join(groups)}."
 
 
 def _format_report(
@@ -206,6 +218,7 @@ def _format_report(
         names_by_finding.setdefault((status, message), []).append(endpoint)
     rows = [(", ".join(names), *finding) for finding, names in names_by_finding.items()]
     yield from _format_rows(ctl, "MEMBERS KIND MESSAGE", rows)
+    yield _format_releases(members)
     checked = sum(not (member.error or member.is_unchecked) for member in members)
     count = len({(warning.kind, warning.message) for member in members for warning in member.warnings})
     count += len(other_clusters)
@@ -220,7 +233,7 @@ def _format_report(
 CHECK_CLUSTER_COMMAND = Command(
     "check cluster",
     "",
-    "List the warnings of all members",
+    "List the warnings and releases of all members",
     _check_cluster_command,
     description="Exits with status 1 if there is a warning or a member does not respond. Requires root.",
     example="check cluster -w json",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.ctl.display import OUTPUT_FORMATS, Output, ResponsePrinter
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
 """The default request size limit, overridden by ``--max-request-bytes``."""
+ResultT = TypeVar("ResultT")
 
 
 class CommandRuntime(Protocol):
@@ -83,6 +84,9 @@ class CommandRuntime(Protocol):
         Raises:
             CommandError: The program cannot be started.
         """
+
+    def run_in_thread(self, work: Callable[[], ResultT]) -> Deferred[ResultT]:
+        """Return a Deferred of the result of blocking work."""
 
     def read_stdin_line(self) -> Deferred[str]:
         """Return a Deferred that fires with the next line of stdin, or an empty string at EOF."""

@@ -7,12 +7,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from http.client import HTTPException
 from math import ceil
 from typing import Any
 from urllib.error import HTTPError
-
-from prometheus_client.parser import text_string_to_metric_families
 
 from twistedetcd.auth.caller import check_name_length
 from twistedetcd.auth.permissions import STABLE_SORT_MAX, may_sort_differently_in_go
@@ -20,6 +17,7 @@ from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.endpoints import call_rpc_on_endpoint, http_get
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.metrics_probe import HTTP_PROBE_EXCEPTIONS, fetch_metrics
 from twistedetcd.cli.errors import EXIT_BAD_ARGUMENTS, CommandError
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.printing import format_size
@@ -39,7 +37,6 @@ _QUOTA_USED_FRACTION_MAX = 0.9
 """The share of the quota above which a member has no headroom. The leader uses it for promotions too."""
 _MIGRATION_DB_GROWTH_FACTOR = 2
 """How much larger a store can be in the other implementation, with values of a few kilobytes."""
-_HTTP_PROBE_EXCEPTIONS = (OSError, HTTPException, ValueError, KeyError)
 _HTTP_ENDPOINTS_HINT = "if it has --listen-client-http-urls, pass those as --http-endpoints"
 
 
@@ -152,7 +149,7 @@ async def _detect_member_implementation(
     for url in urls:
         try:
             _detect_implementation_by_http(ctl, survey, member, url)
-        except _HTTP_PROBE_EXCEPTIONS as error:
+        except HTTP_PROBE_EXCEPTIONS as error:
             problem = f"cannot be queried at {url}: {error}; {_HTTP_ENDPOINTS_HINT}"
         else:
             member.endpoint = url
@@ -164,21 +161,16 @@ async def _detect_member_implementation(
                 await _detect_implementation_by_grpc(ctl, survey, member, url, status)
                 member.endpoint = url
                 return
-        except (EtcdError, CommandError, *_HTTP_PROBE_EXCEPTIONS) as error:
+        except (EtcdError, CommandError, *HTTP_PROBE_EXCEPTIONS) as error:
             problem = f"cannot be queried at {url}: {error}; {_HTTP_ENDPOINTS_HINT}"
     survey.problems.append(f"member {member.name} {problem}")
-
-
-def _fetch_metrics(ctl: Invocation, url: str) -> dict[str, Any]:
-    families = text_string_to_metric_families(http_get(ctl, url, "/metrics"))
-    return {sample.name: sample for family in families for sample in family.samples}
 
 
 def _detect_implementation_by_http(
     ctl: Invocation, survey: ClusterMigrationReport, member: MemberMigrationReport, url: str
 ) -> None:
     versions = json.loads(http_get(ctl, url, "/version"))
-    samples = _fetch_metrics(ctl, url)
+    samples = fetch_metrics(ctl, url)
     labels = {name: sample.labels for name, sample in samples.items()}
     member.version, survey.cluster_version = (
         versions["etcdserver"],
@@ -215,8 +207,8 @@ async def _detect_implementation_by_grpc(
     reject_credentials(endpoints)
     for endpoint in endpoints:
         try:
-            number = _fetch_metrics(ctl, endpoint)["etcd_server_id"].labels["server_id"]
-        except _HTTP_PROBE_EXCEPTIONS as error:
+            number = fetch_metrics(ctl, endpoint)["etcd_server_id"].labels["server_id"]
+        except HTTP_PROBE_EXCEPTIONS as error:
             survey.problems.append(f"{endpoint} of --http-endpoints cannot be queried: {error}")
             continue
         if int(number, 16) == member.id:

@@ -80,7 +80,7 @@ class ProcessRuntime:
 
     def read_stdin_line(self) -> Deferred[str]:
         """Read a line from stdin without blocking the reactor."""
-        return self._run_in_daemon_thread(read_line)
+        return self.run_in_thread(read_line)
 
     def run_subprocess(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
         """Run a subprocess, and return a Deferred that fires with its exit status."""
@@ -97,9 +97,9 @@ class ProcessRuntime:
                 raise CommandError(f"exec: {quoted(command[0])}: {error}") from error
             return status if status >= 0 else KILLED_EXIT_STATUS
 
-        return self._run_in_daemon_thread(run)
+        return self.run_in_thread(run)
 
-    def _run_in_daemon_thread(self, work: Callable[[], ResultT]) -> Deferred[ResultT]:
+    def run_in_thread(self, work: Callable[[], ResultT]) -> Deferred[ResultT]:
         """Run blocking work in a daemon thread; the reactor's thread pool would delay process exit."""
         from twisted.internet.defer import Deferred
         from twisted.python.failure import Failure

@@ -97,12 +97,14 @@ function membersTable({ members, leader }) {
   const role = (member) =>
     member.error ? h("span", { title: member.error }, badge("No response", "bad"))
       : member.ID === leader ? badge("Leader", "good") : badge(member.is_learner ? "Learner" : "Follower");
-  return table(["Name", "Role", "ID", "Client URLs", "Lag (entries)", "In use", "On disk"], members.map((member) => [
-    h("strong", member.name ?? "(not started)"), role(member),
+  const release = (member) => member.release
+    ?? h("span.muted", { title: member.error ?? "It runs Go etcd, or 0.10.0 or earlier. Try twistedetcdctl check cluster." }, "Unknown");
+  return table(["Name", "Role", "Release", "ID", "Client URLs", "Lag (entries)", "In use", "On disk"], members.map((member) => [
+    h("strong", member.name ?? "(not started)"), role(member), release(member),
     h("span.mono.muted", hexID(member.ID)), h("span.mono", member.client_urls?.join(", ")),
     ...(!member.applied_index ? ["–", "–", "–"]
       : [number(newest - int(member.applied_index)), size(member.used_bytes), size(member.size_bytes)]),
-  ]), 4);
+  ]), 5);
 }
 
 const tile = ({ title, value, detail, tone }) => h("section.card.tile", { ariaLabel: title, identity: title },
