@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import secrets
+import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from io import BytesIO
@@ -15,6 +16,8 @@ from twistedetcd.backup.s3_session import S3Session
 
 DOWNLOAD_CHUNK_BYTES = 1 << 20
 _UPLOAD_CHECK_CONTENT = b"twistedetcd checks that this store keeps an upload unchanged.\n"
+_UNTRUSTED_ISSUER_CODES = (2, 18, 19, 20, 21)
+"""OpenSSL's verification results for a chain that does not lead to a trusted CA."""
 
 
 class _ForbiddenError(OSError):
@@ -57,7 +60,7 @@ class S3Target:
         """
         Yield a file's key in the bucket, and turn any error of the request into an `OSError`.
 
-        Only the original error's code or type is kept, because its message can quote credentials.
+        The original error's message is not kept, because it can quote credentials.
         """
         from botocore.exceptions import ClientError, NoCredentialsError
 
@@ -73,7 +76,7 @@ class S3Target:
                 self._was_refused = True
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
             kind = _ForbiddenError if status == 403 else OSError
-            cause = f"S3 request failed with {code or type(error).__name__}"
+            cause = f"S3 request failed with {code or type(error).__name__}{_explain(error)}"
             raise kind(error_number, cause, self._url(name)) from None
 
     def _url(self, name: str) -> str:
@@ -156,3 +159,27 @@ class S3Target:
     def delete(self, name: str) -> None:
         with self._request_context(name) as key:
             self._s3_client.delete_object(Bucket=self._bucket, Key=key)
+
+
+def _explain(error: BaseException) -> str:
+    """Return what to append to the name of an error, if that says too little.  No URL is quoted."""
+    from botocore.exceptions import SSLError
+
+    if isinstance(error, ValueError) and str(error).startswith("Invalid endpoint"):
+        return ": the endpoint, as in AWS_ENDPOINT_URL, must be a URL that begins with https:// or http://"
+    if not isinstance(error, SSLError):
+        return ""
+    cause = error.kwargs["error"]
+    while cause.args and isinstance(cause.args[0], Exception):  # urllib3 wraps the error
+        cause = cause.args[0]
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        is_untrusted = cause.verify_code in _UNTRUSTED_ISSUER_CODES
+        step = "; to trust a private CA, put it in a file that AWS_CA_BUNDLE names" if is_untrusted else ""
+        return f": certificate verify failed: {cause.verify_message.rstrip('.')}{step}"
+    if isinstance(cause, ssl.SSLError):
+        return f": {cause}"
+    if isinstance(cause, ValueError):  # urllib3 compares the names itself.
+        return ": hostname mismatch: the certificate is not valid for the endpoint's host"
+    if isinstance(cause, OSError):  # Only loading the trusted CAs reads a file.
+        return f": cannot read the CA file, as in AWS_CA_BUNDLE: {cause.strerror}"
+    return ""
