@@ -100,6 +100,15 @@ class ScheduleTests(BackupCase):
             self.assertRegex(self.texts(), text)
 
     @extended
+    def test_snapshot_that_a_step_of_the_clock_makes_overdue_is_replaced_once_without_a_warning(self):
+        interval_seconds = 3600
+        self.start(backup_interval_seconds=interval_seconds, backup_keep=5)
+        self.advance(5)
+        for step_seconds, count in (interval_seconds, 1), (interval_seconds, 2), (48 * interval_seconds, 3):
+            self.wall_clock.advance(step_seconds)
+            self.advance(int(snapshots.SNAPSHOT_PAUSE_SECONDS) + 5)
+            self.assertEqual((count, ""), (len(self.snapshot_times()), self.texts()))
+
     def test_incident_counts_every_minute_while_it_is_reported(self):
         self.patch(service, "INCIDENT_REMINDER_SECONDS", 120)
         self.start()

@@ -246,9 +246,10 @@ class BackupService(Service):
     @property
     def _stale_snapshot_hours(self) -> float:
         """The age of the newest snapshot if a whole interval was missed, or else 0."""
-        snapshot = self._timeline_writer.snapshot
-        age = self._environment.wall_clock() - snapshot.time_ms / 1000 if snapshot else 0.0
-        return age / 3600 if age > 2 * self._config.backup_interval_seconds + LAG_WARNING_SECONDS else 0.0
+        scheduler = self._snapshot_scheduler
+        return (
+            scheduler.snapshot_age_seconds / 3600 if scheduler.overdue_seconds > LAG_WARNING_SECONDS else 0.0
+        )
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule

@@ -90,13 +90,29 @@ class SnapshotScheduler:
     @property
     def has_work(self) -> bool:
         """Whether a scheduled snapshot is due, or a snapshot or the deletion of old files is in progress."""
-        return self._job.current_run is not None or self._member.clock.seconds() >= self._next_snapshot_time
+        return self._job.current_run is not None or self._is_time_for_snapshot
+
+    @property
+    def overdue_seconds(self) -> float:
+        """How long ago, by the wall clock, the newest snapshot became two intervals old; 0 if it has not."""
+        return max(0.0, self.snapshot_age_seconds - 2 * self._retention_policy.interval_seconds)
+
+    @property
+    def snapshot_age_seconds(self) -> float:
+        """The age of the newest snapshot by the wall clock; 0 if there is none."""
+        snapshot = self._timeline_writer.snapshot
+        return self._environment.wall_clock() - snapshot.time_ms / 1000 if snapshot else 0.0
+
+    @property
+    def _is_time_for_snapshot(self) -> bool:
+        # The schedule follows the monotonic clock, which misses a host's sleep and a step of the wall clock.
+        return self._member.clock.seconds() >= self._next_snapshot_time or self.overdue_seconds > 0
 
     def schedule_after_existing_snapshot(self) -> None:
         """Count the interval from the snapshot that the timeline has, if any."""
-        if (snapshot := self._timeline_writer.snapshot) is not None:
+        if self._timeline_writer.snapshot is not None:
             # If the clock was set back, a negative age would postpone the next snapshot by as much.
-            age = abs(self._environment.wall_clock() - snapshot.time_ms / 1000)
+            age = abs(self.snapshot_age_seconds)
             remaining = self._retention_policy.interval_seconds - age
             self._next_snapshot_time = self._member.clock.seconds() + remaining
 
@@ -110,7 +126,7 @@ class SnapshotScheduler:
             is_futile: Whether a scheduled snapshot is bound to fail.  Only retention then runs in its place.
         """
         now = self._member.clock.seconds()
-        is_due = has_archive_gap or now >= self._next_snapshot_time
+        is_due = has_archive_gap or self._is_time_for_snapshot
         # A member that is still joining has no state worth saving.
         is_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
         self._is_snapshot_due = is_due and not is_futile
