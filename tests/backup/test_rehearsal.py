@@ -14,7 +14,8 @@ from tests.disk.harness import CONFIG
 from twistedetcd.backup import environment, rehearsal
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.listings import ChainEnd, ChainStatus, TargetListing, list_chain, list_whole_target
-from twistedetcd.backup.restore_decision import TargetFacts
+from twistedetcd.backup.restore_advice import describe_cause
+from twistedetcd.backup.restore_decision import Reason, TargetFacts
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.backup.seed_uploads import SeedUploads, track_uploads
 from twistedetcd.cluster.member import Member
@@ -40,6 +41,25 @@ class RehearsalTests(BackupCase):
         self.assertEqual({}, self.texts())
         self.advance(10)
         self.assertEqual(["point"], list(self.texts()))
+
+    def test_warning_of_a_point_before_the_backup_depends_on_neither_the_listing_nor_the_time_zone(self):
+        texts = set()
+        for point in "2020-01-01T00:00:00+00:00", "2020-01-01T01:00:00+01:00":
+            self.start()
+            self.put()
+            self.stop()
+            self.start(restore_if_empty=point)
+            self.advance(25)
+            texts.add(self.texts()["rehearsal"])
+            self.stop()
+        [text] = texts
+        self.assertRegex(text, r"^[^\n]*=2020-01-01T00:00:00.000Z [^\n]* with --restore-if-empty=latest\.$")
+
+    def test_obstacles_of_several_timelines_are_described_in_one_line(self):
+        obstacle = "no timeline can restore the requested point:\n  timeline a: first\n  timeline b: second"
+        situation = Mock(chosen=Mock(obstacle=obstacle))
+        cause = describe_cause(CONFIG, situation, Reason.POINT_UNAVAILABLE)
+        self.assertTrue(cause.endswith("point: timeline a: first; timeline b: second"), cause)
 
     def test_single_member_with_peers_warns_until_it_restarts_without_the_named_flag(self):
         self.start(restore_if_empty="latest")

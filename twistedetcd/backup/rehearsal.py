@@ -86,7 +86,10 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     """Yield a warning unless an empty member would restore the latest state of the local history."""
     loss = Situation(target=target, point=requested_point(config))
     action, reason = decide(loss)
-    if reason is not None:
+    if reason is Reason.POINT_UNAVAILABLE:
+        # The planner's details depend on when a member listed the target, and do not change the remedy.
+        cause = f"--restore-if-empty={loss.point} cannot be restored from its backup"
+    elif reason is not None:
         cause = describe_cause(config, loss, reason)
     elif action is Action.FORM:
         cause = "the target has no backup of it, so it would start empty"
@@ -94,7 +97,7 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
         cause = f"it would restore another history, which {describe_end(loss.chosen)}"
     else:
         if loss.point != LATEST:
-            yield "point", _FORGOTTEN_POINT.format(point=config.restore_if_empty)
+            yield "point", _FORGOTTEN_POINT.format(point=loss.point)
         return
     yield "rehearsal", f"{_PREFIX}: {cause}. {_describe_remedy(config, loss, reason, local)}."
 
@@ -120,8 +123,10 @@ def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, loc
         step = "Run `twistedetcdctl backup now`, which reports why it fails"
     elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):
         step = f"Choose a history with `{format_list_command(config)}`"
+    elif reason is Reason.POINT_UNAVAILABLE and loss.point == LATEST:
+        step = "Take a new snapshot with `twistedetcdctl backup now`"
     elif reason is Reason.POINT_UNAVAILABLE:
-        step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
+        step = "Restart the members with --restore-if-empty=latest"
     else:
         step = f"See `{format_list_command(config)}`"
     return step

@@ -87,9 +87,11 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
                 f"timeline {moved.timeline_ids[0]} has continued it with another token or other seeds"
             )
         case Reason.POINT_UNAVAILABLE:
+            # The obstacle has an indented line for each timeline, but a warning or a status is one line.
+            obstacle = it.chosen.obstacle.replace(":\n  ", ": ").replace("\n  ", "; ")
             return (
                 f"--restore-if-empty={config.restore_if_empty} cannot be restored from the newest history: "
-                f"{it.chosen.obstacle}"
+                f"{obstacle}"
             )
         case Reason.STILL_WRITTEN:
             return f"a member is still writing to this cluster's backup in {target}"
