@@ -62,6 +62,10 @@ class ProxiedPeerTests(PeerPortCase):
         self.peer = make_transport(name, self.network, address)
         self.peer.start(RecordingReceiver(member, cluster))
 
+    def start_dialing_peer(self, name="auto", address=OTHER):
+        self.start_peer(name, address=address)
+        self.peer.add_peer(OURS, [f"http://member/{OURS:x}"])
+
     def stop_peer(self):
         if self.peer is not None:
             self.peer.stop()
@@ -117,11 +121,43 @@ class ProxiedPeerTests(PeerPortCase):
         self.assertIsNotNone(self.transport.active_since(THEIRS))
         self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
 
-    def test_report_ends_when_the_peer_can_dial_this_member_directly(self):
-        self.start_peer()
+    def test_peer_that_dials_this_member_directly_is_reported_although_it_is_active(self):
+        """It could not be sent a snapshot."""
+        for name in "auto", "tcp":
+            self.start_dialing_peer(name)
+            self.assert_never_reported_for(UNREACHED_SECONDS_MIN - 1)
+            self.wait_for_report()
+            self.assertIsNotNone(self.transport.active_since(THEIRS))
+            self.stop_peer()
+            self.clock.advance(OFFER_GAP_SECONDS_MAX)
+            self.assert_never_reported_for(1)
+
+    def test_new_connections_of_the_peer_do_not_end_the_report(self):
+        self.start_dialing_peer()
         self.wait_for_report()
-        self.peer.add_peer(OURS, [f"http://member/{OURS:x}"])
+        self.start_dialing_peer()
+        self.clock.advance(1)
+        self.assertEqual([THEIRS], self.transport.proxied_peer_ids)
+
+    def test_peer_that_dials_this_member_but_cannot_be_dialed_at_all_is_not_reported(self):
+        """A firewall may allow only one direction, and a member that has moved has left its URL."""
+        self.network.stop_listening(THEIRS)
+        self.start_dialing_peer()
         self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+        self.assertIsNotNone(self.transport.active_since(THEIRS))
+
+    def test_only_a_member_without_auto_is_advised_to_use_it(self):
+        self.start_dialing_peer()
+        self.wait_for_report()
+        self.assertIn("peer replied with HTTP", str(self.warnings()))
+        self.assertNotIn("--peer-transport=auto", str(self.warnings()))
+        self.transport.stop()
+        self.clock.advance(0.1)
+        self.transport = make_transport("tcp", self.network, OURS)
+        self.transport.start(self.receiver)
+        self.transport.add_peer(THEIRS, [f"http://member/{THEIRS:x}"])
+        self.clock.advance(1)
+        self.assertRegex(str(self.warnings()), "=auto for etcd, or --peer-transport=rafthttp for a proxy")
 
     def test_report_ends_when_the_url_bypasses_the_proxy(self):
         self.start_peer()
@@ -141,3 +177,14 @@ class ProxiedPeerTests(PeerPortCase):
         for name in ("rafthttp", "auto") * 3:
             self.start_peer(name, address=THEIRS)
             self.assert_never_reported_for(4)
+
+    def test_restarts_and_swaps_of_a_peer_that_dials_are_not_reported(self):
+        """While a member starts or is replaced, its peer port serves only HTTP."""
+        self.network.stop_listening(THEIRS)
+        for name in "auto", "rafthttp", "tcp":
+            self.start_dialing_peer(name, address=THEIRS)
+            self.assert_never_reported_for(2)
+            self.stop_peer()
+            self.network.listen(THEIRS, Factory.forProtocol(lambda: Downstream(self.network)))
+            self.assert_never_reported_for(LONG_ENOUGH_SECONDS)
+            self.network.stop_listening(THEIRS)

@@ -3,6 +3,9 @@ Recognizes a peer whose URL leads through an HTTP reverse proxy.
 
 The proxy refuses the native handshake, and the peer refuses etcd's protocol because both members speak the
 native one.  So the two alternate between the protocols, and never connect.
+
+If only one of them is behind a proxy, it dials the other, and both use those connections.  That works until
+it needs a snapshot, for which the sender must dial it.
 """
 
 from __future__ import annotations
@@ -22,20 +25,20 @@ class _Offers(NamedTuple):
 
 
 class NativeProtocolOffers:
-    """Tracks the peers whose HTTP responses offer the native protocol, until they connect."""
+    """Tracks the peers that offer the native protocol while their URL replies with HTTP."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._offers_by_member: dict[int, _Offers] = {}
 
     def record(self, member: int) -> None:
-        """Record that a peer's HTTP response has offered the native protocol."""
+        """Record an HTTP response from a peer that offers the native protocol, in it or by using it."""
         now, offers = self._now(), self._offers_by_member.get(member)
         first_at = offers.first_at if offers is not None and self._are_recent(offers) else now
         self._offers_by_member[member] = _Offers(first_at, now)
 
     def forget(self, member: int) -> None:
-        """Forget a peer that has connected, or has been removed."""
+        """Forget a peer that was dialed successfully, or has been removed."""
         self._offers_by_member.pop(member, None)
 
     def proxied_peer_ids(self) -> list[int]:

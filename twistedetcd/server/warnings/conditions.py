@@ -94,7 +94,7 @@ def peer_address_warnings(address: str) -> Iterator[MemberWarning]:
 def peer_proxy_warnings(
     cluster: Cluster, get_peer_ids: Callable[[], Iterable[int]]
 ) -> Iterator[MemberWarning]:
-    """Warn of each peer that cannot connect because an HTTP reverse proxy is in between."""
+    """Warn of each peer that cannot be dialed because an HTTP reverse proxy is in between."""
     peer_ids = set(get_peer_ids())
     for member in cluster.members:
         if member.id in peer_ids:
