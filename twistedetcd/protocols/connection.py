@@ -59,7 +59,6 @@ class GRPCProtocol(Protocol):
             factory.counters,
             factory.buffers,
         )
-        self._call_counters = factory.counters
         self._keepalive_tracker = ConnectionLifetime(
             factory.keepalive, self._clock.seconds(), factory.connections_made
         )
@@ -103,7 +102,6 @@ class GRPCProtocol(Protocol):
         if self.next_timeout_check_round is not None:
             self._port_factory.wake(self)
         self._turn_scheduler.receiving()
-        self._call_counters.received_bytes += len(data)
         now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
         try:
             calls = self.grpc.receive(data, now)
@@ -187,14 +185,12 @@ class GRPCProtocol(Protocol):
             self._queued_output_chunks += out
             self._queued_output_bytes += length
             self.grpc.response_buffers.transport_buffered_bytes += length
-            self._call_counters.sent_bytes += length
             self.grpc.traffic.sent_bytes += length
             if self._queued_output_bytes > QUEUED_OUTPUT_BYTES_MAX:
                 self._pause_reading()
                 self.grpc.pause_output()
         elif out:
             data = b"".join(out)
-            self._call_counters.sent_bytes += len(data)
             self.grpc.traffic.sent_bytes += len(data)
             sent = self._selected_write_method(data)
             if not self._is_reading_enabled:

@@ -38,6 +38,13 @@ class CountingTests(Case):
         self.waiting[0][0].reply(b"")
         self.assertEqual({Code.OK: 1}, self.totals(WAIT).handled)
 
+    def test_messages_count_with_their_size_before_compression_and_framing(self) -> None:
+        self.send_frames(headers(1, request(WAIT)), data(1, message(b"abc")))
+        call = self.waiting[0][0]
+        call.compress()
+        call.reply(bytes(1000))
+        self.assertEqual((3, 1000), (self.counters.received_bytes, self.counters.sent_bytes))
+
     def test_metric_label_is_computed_once_per_distinct_header_list(self) -> None:
         for stream in (1, 3, 5):
             self.send_frames(headers(stream, request()), data(stream, message(b"")))

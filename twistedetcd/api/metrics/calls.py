@@ -88,9 +88,15 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         ],
     )
     yield counter(
-        "etcd_network_client_grpc_received_bytes_total", "gRPC bytes received.", counters_.received_bytes
+        "etcd_network_client_grpc_received_bytes_total",
+        "Protobuf bytes received in gRPC and JSON calls.",
+        counters_.received_bytes,
     )
-    yield counter("etcd_network_client_grpc_sent_bytes_total", "gRPC bytes sent.", counters_.sent_bytes)
+    yield counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Protobuf bytes sent in gRPC and JSON calls.",
+        counters_.sent_bytes,
+    )
 
 
 def _grpc_type_label(method: Method) -> str:

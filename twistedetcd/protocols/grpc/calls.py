@@ -241,6 +241,7 @@ class Call(Stream):
             return
         self.done = True
         connection.pending_unary_call_count -= 1
+        connection.counters.sent_bytes += length
         if not connection.has_output:  # `mark_output_pending`, without the cost of a call
             connection.has_output = True
             connection.wake()
@@ -257,6 +258,7 @@ class Call(Stream):
         elif not self._fail_or_postpone_response(length):
             self.done = True
             self.connection.pending_unary_call_count -= 1
+            self.connection.counters.sent_bytes += length
             self.connection.mark_output_pending()
             prefix = message_prefix(length)
             self.connection.http2.respond_in_parts(self, _OK_RESPONSE_TEMPLATE, prefix, *parts)
@@ -326,6 +328,7 @@ class Call(Stream):
         compressed_flag = b"\0"
         if self._is_response_compressed and (smaller := gzip_if_smaller(message)) is not None:
             compressed_flag, message = b"\1", smaller
+            self.connection.counters.sent_bytes += length - len(smaller)  # `send_prefixed` counts the rest
         return self.send_prefixed(compressed_flag + len(message).to_bytes(4, "big") + message)
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
@@ -333,6 +336,7 @@ class Call(Stream):
         if self.done:
             return 0
         self.request.calls.sent += count
+        self.connection.counters.sent_bytes += len(messages) - count * MESSAGE_PREFIX_BYTES
         self.connection.mark_output_pending()
         http2 = self.connection.http2
         if not self.started:

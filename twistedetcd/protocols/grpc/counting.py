@@ -90,8 +90,8 @@ class CallCounters:
         record_refusal: Called with the name of a limit, for each call that is refused or ended at it.
 
     Attributes:
-        received_bytes: Bytes from clients, including framing.
-        sent_bytes: Bytes to clients.
+        received_bytes: The size of the clients' messages as uncompressed protobuf, without any framing.
+        sent_bytes: The same for the messages to clients.
         active_call_getters: Functions that return the calls in progress, one of each port.
     """
 

@@ -66,6 +66,7 @@ class JSONCall(NonGRPCCall):
     A call that writes JSON to the HTTP request ``http_request``.
 
     ``is_streaming`` selects a streaming response. ``run_in_slices`` encodes large responses in time slices.
+    As in etcd, ``counters`` gets the size of the messages as protobuf, not as JSON.
     """
 
     again: Callable[[], object] | None = None
@@ -84,7 +85,9 @@ class JSONCall(NonGRPCCall):
         response: type[Message],
         is_streaming: bool,
         run_in_slices: Callable[..., Deferred[Any]],
+        counters: CallCounters,
     ) -> None:
+        self.counters = counters
         self._http_request = http_request
         self._parse_protobuf_response = response_parser(response)
         self._is_server_streaming = is_streaming
@@ -137,6 +140,7 @@ class JSONCall(NonGRPCCall):
         length = sum(map(len, parts))
         if self.done or (length >= SMALL_MESSAGE_BYTES_MAX and not self._reserve_buffer(length, again)):
             return
+        self.counters.sent_bytes += length
         # Only now, or a burst of postponed reads would block the reactor with copies that nothing uses.
         message = b"".join(parts)
         if len(message) <= JSON_SLICE_BYTES:
@@ -175,6 +179,7 @@ class JSONCall(NonGRPCCall):
             self._postponed.append(partial(self.send, message))
             return self._add_to_backlog(len(message))
         self.request.calls.sent += 1
+        self.counters.sent_bytes += len(message)
         response = self._parse_protobuf_response(message)
         if len(message) <= SMALL_STREAM_MESSAGE_BYTES_MAX:
             return self._write_body_line(b'{"result":%b}\n' % encode(response))

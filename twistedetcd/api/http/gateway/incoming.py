@@ -209,7 +209,9 @@ class RequestBodyDecoder:
             self._fail_resource_exhausted(
                 f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"
             )
-        elif self._is_client_streaming:
+            return
+        self._json_call.counters.received_bytes += len(message)
+        if self._is_client_streaming:
             (self._json_call.receiver or NULL_RECEIVER).message_received(message)
         else:
             self._serve_single_request(message)

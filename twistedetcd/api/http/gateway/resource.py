@@ -126,6 +126,7 @@ class Gateway(Page):
             spec.response,
             spec.server_streaming,
             self._member.continue_long_read,
+            self._counters,
         )
         self._set_call_origin(call, peer)
         if seconds:  # as in etcd's gateway, zero means no timeout
@@ -156,7 +157,14 @@ class Gateway(Page):
         )
 
         def serve(http_request: Any, body: bytes) -> None:
-            call = JSONCall(http_request, grpc_request, spec.response, False, self._member.continue_long_read)
+            call = JSONCall(
+                http_request,
+                grpc_request,
+                spec.response,
+                False,
+                self._member.continue_long_read,
+                self._counters,
+            )
             self._set_call_origin(call, http_request.getClientAddress())
             incoming = RequestBodyDecoder(
                 call, grpc_method, spec.request, False, self._limits, is_body_complete=True
