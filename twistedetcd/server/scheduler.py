@@ -319,13 +319,20 @@ def _start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
 
 
 class StoreHasher:
-    """Computes store hashes, and records their duration in ``duration_histogram``."""
+    """
+    Computes store hashes, and records how long they take.
+
+    Attributes:
+        duration_histogram: Duration of the hashes of the key-value history.
+        state_duration_histogram: Duration of the hashes of all replicated state.
+    """
 
     def __init__(self, scheduler: Scheduler, store: IKV, now: Callable[[], float]) -> None:
         self._scheduler = scheduler
         self._store = store
         self._now = now
         self.duration_histogram = Histogram(0.01, 2, 15)
+        self.state_duration_histogram = Histogram(0.01, 2, 15)
         self._hashes_in_flight = 0
 
     def hash(self, revision: int) -> Deferred[Any]:
@@ -361,6 +368,16 @@ class StoreHasher:
         result = yield from self._store.hash(revision)
         self.duration_histogram.add(self._now() - began)
         return result
+
+    def hash_state_in_slices(self, hash_other_state: Callable[[int], Work[int]]) -> Work[int]:
+        """Like `hash_in_slices`, but ``hash_other_state`` continues the checksum of the keys."""
+        if self._scheduler.stopped:
+            raise StoppedError
+        began = self._now()
+        keys = yield from self._store.hash(0)
+        checksum = yield from hash_other_state(keys.hash)
+        self.state_duration_histogram.add(self._now() - began)
+        return checksum
 
 
 class CompactionQueue:

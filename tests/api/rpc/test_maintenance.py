@@ -8,7 +8,9 @@ from unittest import mock
 from twisted.internet.defer import fail
 
 from tests.api.calls import APICase
+from tests.api.metric_samples import samples
 from twistedetcd.api.methods import methods
+from twistedetcd.api.metrics import Metrics
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code
 from twistedetcd.mvcc import hash as hash_module
@@ -88,6 +90,16 @@ class MaintenanceTests(APICase):
         self.running.pump(2)
         assert call.replied is not None
         self.assertEqual(1, rpc_pb2.HashResponse.FromString(call.replied).header.revision)
+
+    def test_hash_and_hash_kv_are_each_counted_only_in_their_own_histogram(self) -> None:
+        def count_hashes() -> list[float]:
+            found = samples(Metrics(self.member).text())
+            return [found[f"etcd_mvcc_{name}_duration_seconds_count"] for name in ("hash", "hash_rev")]
+
+        self.call(HASH_KV, rpc_pb2.HashKVRequest(), rpc_pb2.HashKVResponse)
+        self.assertEqual([0, 1], count_hashes())
+        self.hash()
+        self.assertEqual([1, 1], count_hashes())
 
     def test_hash_kv_hashes_up_to_the_requested_or_current_revision(self) -> None:
         for number in range(5):

@@ -40,7 +40,9 @@ def _key_metrics(member: EtcdServer) -> Iterator[Metric]:
         member.store_hasher.duration_histogram,
     )
     yield histogram(
-        "etcd_mvcc_hash_duration_seconds", "Time to hash the store.", member.store_hasher.duration_histogram
+        "etcd_mvcc_hash_duration_seconds",
+        "Time to hash the store.",
+        member.store_hasher.state_duration_histogram,
     )
 
 

@@ -87,8 +87,8 @@ class Maintenance:
 
     def _hash_state_in_slices(self) -> Work[list[bytes]]:
         header = self._encode_response_header()
-        keys = yield from self._member.store_hasher.hash_in_slices(0)
-        crc = yield from hash_non_key_buckets(self._member.pending, keys.hash)
+        hash_other_state = partial(hash_non_key_buckets, self._member.pending)
+        crc = yield from self._member.store_hasher.hash_state_in_slices(hash_other_state)
         return [header, rpc_pb2.HashResponse(hash=crc).SerializeToString()]
 
     def hash_kv(self, call: ServerCall, raw: bytes, request: Any) -> None:
