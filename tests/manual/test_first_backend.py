@@ -36,9 +36,23 @@ class FirstBackendTests(SynchronousTestCase):
         self.assertEqual(0, done.returncode, done.stdout + done.stderr)
         return done.stdout
 
-    def test_backend_passes_its_quick_suite(self):
+    def assert_passes(self, *tests):
         path = os.pathsep.join(map(str, [self.directory, self.directory / "src"]))
-        self.assertIn("PASSED (successes=", self.shell("trial test_onefile.BackendTests", PYTHONPATH=path))
+        self.assertIn("PASSED (successes=", self.shell(f"trial {' '.join(tests)}", PYTHONPATH=path))
+
+    def test_backend_passes_its_quick_suite(self):
+        self.assert_passes("test_onefile.BackendTests")
+
+    def test_backend_that_compresses_passes_the_tests_of_its_size(self):
+        source = self.directory / "src/onefile.py"
+        code = source.read_text()
+        for plain in "marshal.dumps(data, 2)", "self.path.read_bytes()":
+            self.assertEqual(1, code.count(plain))
+        code = code.replace("marshal.dumps(data, 2)", "zlib.compress(marshal.dumps(data, 2), 1)")
+        code = code.replace("self.path.read_bytes()", "zlib.decompress(self.path.read_bytes())")
+        source.write_text(f"import zlib\n{code}")
+        rules = "sizes", "space_is_used_again", "deleting_few_large_values_frees_space"
+        self.assert_passes(*(f"test_onefile.BackendTests.test_{rule}" for rule in rules))
 
     @if_long
     def test_commands_install_the_backend_and_both_suites_pass(self):

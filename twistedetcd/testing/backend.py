@@ -463,7 +463,7 @@ class BackendKit(_TestCaseBase):
         empty = self.backend.size_in_use_bytes()
         self.assertLessEqual(empty, self.backend.size_bytes())
         names = [b"%04d" % number for number in range(500)]
-        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"v" * 2000)})
+        self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(names, 2000)})
         full = self.backend.size_in_use_bytes()
         self.assertGreaterEqual(full - empty, 500 * 2000)
         self.assertLessEqual(full, self.backend.size_bytes())
@@ -476,7 +476,7 @@ class BackendKit(_TestCaseBase):
         """Repeatedly overwriting the same keys reuses space, so the database size stays bounded."""
         names = [b"%04d" % number for number in range(100)]
         for step in range(30):
-            self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"%d" % (step % 10) * 1000)})
+            self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(names, 1000, b"%d" % step)})
         self.assertLess(self.backend.size_bytes(), 10 * 100 * 1000)
 
     def test_reused_space_counts_as_used(self) -> None:
@@ -582,6 +582,8 @@ class BackendKit(_TestCaseBase):
         self.assertEqual([(b"a", b"2")], self.content())
 
 
-def _incompressible_values_by_key(keys: list[bytes], length: int) -> dict[bytes, bytes | None]:
-    """Return an incompressible value for each key; the same key always gets the same one."""
-    return {key: shake_128(key).digest(length) for key in keys}
+def _incompressible_values_by_key(
+    keys: list[bytes], length: int, salt: bytes = b""
+) -> dict[bytes, bytes | None]:
+    """Return an incompressible value for each key; the same key and salt always get the same one."""
+    return {key: shake_128(salt + key).digest(length) for key in keys}
