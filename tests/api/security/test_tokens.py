@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hmac
 import os
+import warnings
 from base64 import urlsafe_b64decode
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
@@ -180,6 +182,16 @@ class SignedTokenTests(TokenCase):
             Path(private).write_bytes(b"Bag Attributes\n" + pem.replace(b"\n", b"\r\n"))
             tokens = self.tokens("RS256", private, public)
             self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
+
+    def test_short_keys_cause_no_warning_and_no_warning_filter_is_changed(self):
+        """Changing the filters, even for a moment, races with the threads of an embedding application."""
+        short_rsa_key, _ = _pem(rsa.generate_private_key(65537, 1024), self.mktemp())
+        Path(self.path).write_bytes(b"short")
+        for method, key in ("HS256", self.path), ("RS256", short_rsa_key), ("PS256", short_rsa_key):
+            with warnings.catch_warnings(action="error"), patch("warnings.catch_warnings") as catch_warnings:
+                tokens = self.tokens(method, key)
+                self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
+            catch_warnings.assert_not_called()
 
     def test_key_that_loads_but_cannot_sign_is_rejected_at_startup(self):
         """1024 bits are too few for PS512."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import warnings
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -65,14 +64,16 @@ class JWTKeys:
         if isinstance(algorithm, HMACAlgorithm):
             algorithm = _AnySecretHMAC(algorithm.hash_alg)
         algorithm.prepare_key(verifying)  # raises if the key does not suit the algorithm
+        # PyJWT warns of short keys, which etcd accepts.  `warnings.catch_warnings` cannot hide that, because
+        # it is not thread-safe: it could leave an embedding application's warnings turned off.
+        algorithm.check_key_length = lambda key: None  # type: ignore[method-assign]
         self._jws_codec = PyJWS(algorithms=[])
         self._jws_codec.register_algorithm(method, algorithm)
 
     def sign(self, claims: Mapping[str, Any]) -> str:
         """Return a token with these claims."""
         payload = json.dumps(claims, separators=(",", ":")).encode()
-        with warnings.catch_warnings(action="ignore"):  # PyJWT warns of short keys, which etcd accepts
-            return self._jws_codec.encode(payload, self._signing_key, self._signing_method)
+        return self._jws_codec.encode(payload, self._signing_key, self._signing_method)
 
     def verify(self, token: str) -> dict[str, Any]:
         """
@@ -82,10 +83,8 @@ class JWTKeys:
             ValueError: The token is malformed or its signature is wrong.  The message does not quote it.
         """
         try:
-            with warnings.catch_warnings(action="ignore"):
-                claims = json.loads(
-                    self._jws_codec.decode(token, self._verification_key, [self._signing_method])
-                )
+            payload = self._jws_codec.decode(token, self._verification_key, [self._signing_method])
+            claims = json.loads(payload)
         except (PyJWTError, ValueError, RecursionError) as error:
             raise ValueError(type(error).__name__) from error
         if not isinstance(claims, dict):
