@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
 TCP_KEEPALIVE_INTERVAL_SECONDS = 30  # idle time before the first probe, and the interval between probes
+_RESET_ERRORS = (errno.EINVAL, errno.ECONNRESET)
+"""How ``setsockopt`` fails on a connection that was reset: on macOS, and on the other BSDs."""
 
 
 def _is_tcp(transport: Any) -> bool:
@@ -15,12 +20,24 @@ def _is_tcp(transport: Any) -> bool:
     return ITCPTransport.providedBy(transport) and not IUNIXTransport.providedBy(transport)
 
 
+@contextmanager
+def _unless_reset() -> Iterator[None]:
+    """Skip the options of a connection that the other side has reset.  The next read reports its loss."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _RESET_ERRORS:
+            raise
+
+
+@_unless_reset()
 def disable_nagle(transport: Any) -> None:
     """Disable Nagle's algorithm, since writes are already batched."""
     if _is_tcp(transport):
         transport.setTcpNoDelay(True)
 
 
+@_unless_reset()
 def enable_tcp_keepalive(transport: Any) -> None:
     """Enable TCP keepalive so that a dead host is detected in minutes instead of two hours."""
     if not _is_tcp(transport):
