@@ -88,7 +88,7 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     action, reason = decide(loss)
     if reason is Reason.POINT_UNAVAILABLE:
         # The planner's details depend on when a member listed the target, and do not change the remedy.
-        cause = f"--restore-if-empty={loss.point} cannot be restored from its backup"
+        cause = f"--restore-if-empty={loss.point} cannot be restored from the newest history"
     elif reason is not None:
         cause = describe_cause(config, loss, reason)
     elif action is Action.FORM:
