@@ -17,6 +17,12 @@ from twistedetcd.config import Config
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import ConfigError, MemberError
 
+_MOVED_SEED_REMEDY = (
+    "correct one of them. If this member has moved, restart each member with its new address in "
+    "--initial-cluster; but if all members have lost their data, start this one at its old address, because "
+    "only the old seeds restore their backup"
+)
+
 
 class JoinInfo(NamedTuple):
     """A new member's identity, with the membership and ID of its cluster."""
@@ -66,7 +72,10 @@ def check_seeds(config: Config) -> None:
     advertised = config.initial_advertise_peer_urls
     for name, urls in config.initial_cluster.items():
         if name == config.name or set(urls) & set(advertised):
-            _check_advertised_urls_listed(replace(config, name=name))
+            try:
+                _check_advertised_urls_listed(replace(config, name=name))
+            except ConfigError as error:
+                raise ConfigError(f"{error}; {_MOVED_SEED_REMEDY}") from None
 
 
 def check_not_bootstrapped(join_info: JoinInfo, members: Sequence[Member]) -> None:
