@@ -103,6 +103,7 @@ from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPolicy, SnapshotSource
+from twistedetcd.server.warning_list import WarningSource
 from twistedetcd.server.warnings.conditions import rival_warnings
 from twistedetcd.startup.coordination import (
     CoordinationAssembly,
@@ -238,6 +239,7 @@ class MemberAssembly:
             self.member.warnings.sources.append(self.backups.warnings)
         if self.auto_membership is not None:
             self.member.warnings.sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
+            self.member.warnings.sources.append(self._build_seed_check(node))
         self.member.warnings.sources.append(self._applier_plugins.warnings)
         self.methods = self._build_grpc_methods(identity, links)
 
@@ -588,6 +590,11 @@ class MemberAssembly:
         return BackupService(
             self.member, self.raft_log, self._config, environment, self.history_namer, earlier_entries
         )
+
+    def _build_seed_check(self, node: RaftNode) -> WarningSource:
+        from twistedetcd.server.warnings.seeds import AbsentSeedCheck  # see `optional_modules`
+
+        return AbsentSeedCheck(self._host.clock.seconds, self._config, self.disk.cluster, node)
 
     def _build_auto_membership(
         self, consensus: ConsensusComponents, records: PeerRecords

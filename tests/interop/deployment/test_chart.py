@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,9 @@ from tests.interop.releases import FOURTH_RELEASE, unpack_release
 from tests.interop.servers import run
 from tests.tiers import if_long
 from twistedetcd import __version__
+from twistedetcd.cluster.member import Member
 from twistedetcd.pb.rpc_pb2 import RangeRequest
+from twistedetcd.server.warnings.seeds import find_absent_seeds
 
 CHART = DEPLOY / "helm" / "twistedetcd"
 RELEASE = ("etcd", str(CHART), "--namespace=store")
@@ -166,6 +169,16 @@ class ValueTests(SynchronousTestCase):
 
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))
+
+    def test_every_seed_is_a_pod_with_each_number_of_replicas(self) -> None:
+        for replicas, tls in product((1, 3, 4, 5), ("tls.peerSecret=", "tls.peerSecret=peer")):
+            flags = dict(one.split("=", 1) for one in container(f"replicas={replicas}", tls)["command"][1:])
+            listed = (seed.split("=") for seed in flags["--initial-cluster"].split(","))
+            seeds = {name: (url,) for name, url in listed}
+            url = flags["--initial-advertise-peer-urls"]
+            pods = [Member(one, (url.replace("$(POD_NAME)", f"etcd-{one}"),)) for one in range(replicas)]
+            self.assertEqual([], find_absent_seeds(seeds, pods, ()))
+            self.assertEqual(["etcd-0"], find_absent_seeds(seeds, pods[1:], ()))
 
     def test_new_pod_is_not_ready_while_dns_may_return_its_old_address(self) -> None:
         for values, seconds in (((), 30), (("dnsCacheSeconds=null",), 30), (("dnsCacheSeconds=90",), 90)):

@@ -22,6 +22,7 @@ from twistedetcd.testing.simulation.auto.key_files import OLD_KEY_FILE
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
 from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS
+from twistedetcd.testing.simulation.auto.seed_warnings import SeedWarningMonitor
 from twistedetcd.testing.simulation.auto.sites import Site
 from twistedetcd.testing.simulation.auto.total_losses import DISASTERS, TotalLosses
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
@@ -48,6 +49,7 @@ class AutoSimulation(Simulation):
         self._ledger = DataLedger(self.cluster)
         self._losses = DataLosses(self.cluster, self._ledger)
         self._random = self.world.random("phases")
+        SeedWarningMonitor(self.cluster)
 
     def _create_cluster(self, members: int, flags: Sequence[str]) -> AutoCluster:
         return AutoCluster(self.world, auto_configs(members, *flags), flags)

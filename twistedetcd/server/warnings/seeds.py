@@ -1,0 +1,91 @@
+"""The warning that a seed is no member.  After a total loss, the other seeds would wait for it for ever."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from math import inf
+
+from twisted.python.failure import Failure
+
+from twistedetcd.cluster.member import Member
+from twistedetcd.cluster.members import Cluster
+from twistedetcd.config import Config
+from twistedetcd.errors import EtcdError
+from twistedetcd.server.auto.recognition import have_common_url
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.warning_list import MemberWarning, WarningKind
+
+ABSENCE_SECONDS_MIN = 600.0
+"""Longer than it takes to replace a seed, or for all seeds to join a restored member."""
+CONFIRMATION_SECONDS_MAX = 30.0
+"""How long a confirmed member list counts.  This outlasts an election, which must not restart the count."""
+
+
+def find_absent_seeds(
+    seeds: Mapping[str, tuple[str, ...]], members: Iterable[Member], advertised_urls: tuple[str, ...]
+) -> list[str]:
+    """
+    Return the names of the seeds of whose URLs no member has any.
+
+    Args:
+        seeds: The peer URLs of each seed, by name.
+        members: The voters and learners.
+        advertised_urls: This member's own.  They count even if the member list has others, because it would
+            start as that seed.  A single member that lists the address of its first start is an example.
+    """
+    known_urls = (*advertised_urls, *(url for member in members for url in member.peer_urls))
+    return [name for name, urls in seeds.items() if not have_common_url(urls, known_urls)]
+
+
+class AbsentSeedCheck:
+    """
+    A warning source that compares this member's seeds with the member list.
+
+    A member that is cut off or lags may have seen a seed leave, but not return.  So an absence counts only
+    while linearizable reads confirm that the list is current.  No read is needed while all seeds are members.
+    """
+
+    def __init__(self, now: Callable[[], float], config: Config, cluster: Cluster, node: RaftNode) -> None:
+        self._now = now
+        self._config = config
+        self._cluster = cluster
+        self._node = node
+        self._absent_since: dict[str, float] = {}
+        self._confirmed_at = -inf
+
+    def __call__(self) -> Iterator[MemberWarning]:
+        absent = self._find_absent()
+        is_current = self._now() - self._confirmed_at <= CONFIRMATION_SECONDS_MAX
+        self._absent_since = {
+            name: since for name, since in self._absent_since.items() if is_current and name in absent
+        }
+        for name, since in self._absent_since.items():
+            if self._confirmed_at - since >= ABSENCE_SECONDS_MIN:
+                yield self._describe(name)
+        if absent and self._node.raft.lead:
+            read = self._node.reads.wait_for_read_index(for_learners=True)
+            read.addCallbacks(self._on_confirmed, self._on_read_failed)
+
+    def _find_absent(self) -> list[str]:
+        config = self._config
+        members = self._cluster.members
+        return find_absent_seeds(config.initial_cluster, members, config.initial_advertise_peer_urls)
+
+    def _on_confirmed(self, _: None) -> None:
+        now = self._now()
+        self._confirmed_at = now
+        self._absent_since = {name: self._absent_since.get(name, now) for name in self._find_absent()}
+
+    def _on_read_failed(self, failure: Failure) -> None:
+        """Leave it to the next poll.  Other warnings report a missing leader, and a member that lags."""
+        failure.trap(EtcdError)
+
+    def _describe(self, name: str) -> MemberWarning:
+        urls = ",".join(self._config.initial_cluster[name])
+        return MemberWarning(
+            WarningKind.SEEDS,
+            f"No member has the address of the seed {name}, {urls}, so after a total loss the others would "
+            "wait for it, and neither restore nor form the cluster. Start that seed with an empty data "
+            "directory, or else restart each member with the current addresses in --initial-cluster.",
+            subject=urls,
+        )
