@@ -80,7 +80,7 @@ class MemberTests(SynchronousTestCase):
             ({"discovery_token": "t", "discovery_endpoints": "example.com:1"}, "startup.v3_discovery"),
             (
                 {"initial_cluster_state": "auto", "initial_cluster": "default=http://localhost:2380"},
-                "server.auto.leader server.auto.manager server.auto.seeds server.warnings.seeds "
+                "server.auto.leader server.auto.manager server.auto.seeds server.auto.absent_seeds "
                 "startup.auto.network startup.unattended",
             ),
         ):

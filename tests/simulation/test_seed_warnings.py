@@ -11,9 +11,8 @@ from tests.simulation.restore_scenario import RestoreScenario
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberUpdateRequest, MemberUpdateResponse, PutRequest
 from twistedetcd.raft.types import MessageType
-from twistedetcd.server.auto import promotion
+from twistedetcd.server.auto import absent_seeds, promotion
 from twistedetcd.server.warning_list import POLL_SECONDS, WarningKind
-from twistedetcd.server.warnings import seeds
 from twistedetcd.testing.simulation.auto.members import AutoMachine
 from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
 from twistedetcd.testing.simulation.auto.seed_warnings import SeedWarningMonitor
@@ -34,7 +33,7 @@ class SeedSteps:
 
     def create(self, *flags):
         if self.absence_seconds is not None:
-            self.patch(seeds, "ABSENCE_SECONDS_MIN", self.absence_seconds)
+            self.patch(absent_seeds, "ABSENCE_SECONDS_MIN", self.absence_seconds)
         super().create(*flags)
         SeedWarningMonitor(self.cluster)
 
@@ -239,8 +238,8 @@ class RandomHistoryTests(SynchronousTestCase):
         def find_among_voters(urls_by_name, members, advertised_urls):
             return find(urls_by_name, [one for one in members if not one.is_learner], advertised_urls)
 
-        find = seeds.find_absent_seeds
-        self.patch(seeds, "find_absent_seeds", find_among_voters)
+        find = absent_seeds.find_absent_seeds
+        self.patch(absent_seeds, "find_absent_seeds", find_among_voters)
         problems = (one for seed in range(1, 9) for one in run_with_total_losses(seed, kinds=()).problems)
         self.assertIn("warns falsely", next(problems, ""))
 
@@ -276,7 +275,9 @@ class StaleViewTests(SeedSteps, AutoScenario):
         self.assertEqual(0, self.counts["seed_warnings"])
 
     def test_simulation_notices_a_member_that_trusts_its_own_view(self):
-        self.patch(seeds.AbsentSeedCheck, "_on_read_failed", lambda check, failure: check._on_confirmed(None))
+        self.patch(
+            absent_seeds.AbsentSeedCheck, "_on_read_failed", lambda check, failure: check._on_confirmed(None)
+        )
         self.replace_seed_while(self.withhold_entries)
         self.assertIn("warns falsely", self.world.problems[0])
         self.world.problems.clear()

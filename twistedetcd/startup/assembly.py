@@ -592,7 +592,7 @@ class MemberAssembly:
         )
 
     def _build_seed_check(self, node: RaftNode) -> WarningSource:
-        from twistedetcd.server.warnings.seeds import AbsentSeedCheck  # see `optional_modules`
+        from twistedetcd.server.auto.absent_seeds import AbsentSeedCheck  # see `optional_modules`
 
         return AbsentSeedCheck(self._host.clock.seconds, self._config, self.disk.cluster, node)
 

@@ -21,10 +21,10 @@ def _is_self_managing(config: Config) -> bool:
 CONDITION_BY_MODULE: Mapping[str, Callable[[Config], object]] = {
     "twistedetcd.backup.encryption.keys": lambda config: config.backup_key_file,
     "twistedetcd.backup.service": lambda config: config.backup_to,
+    "twistedetcd.server.auto.absent_seeds": _is_self_managing,
     "twistedetcd.server.auto.leader": _is_self_managing,
     "twistedetcd.server.auto.manager": _is_self_managing,
     "twistedetcd.server.auto.seeds": _is_self_managing,
-    "twistedetcd.server.warnings.seeds": _is_self_managing,
     "twistedetcd.sockets.discovery": lambda config: config.discovery_srv,
     "twistedetcd.startup.auto.network": _is_self_managing,
     "twistedetcd.startup.unattended": lambda config: _is_self_managing(config) or config.restore_if_empty,

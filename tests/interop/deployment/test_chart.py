@@ -19,7 +19,7 @@ from tests.tiers import if_long
 from twistedetcd import __version__
 from twistedetcd.cluster.member import Member
 from twistedetcd.pb.rpc_pb2 import RangeRequest
-from twistedetcd.server.warnings.seeds import find_absent_seeds
+from twistedetcd.server.auto.absent_seeds import find_absent_seeds
 
 CHART = DEPLOY / "helm" / "twistedetcd"
 RELEASE = ("etcd", str(CHART), "--namespace=store")

@@ -10,12 +10,12 @@ from unittest.mock import patch
 
 from twistedetcd.mvcc import catchup
 from twistedetcd.server import apply_loop
+from twistedetcd.server.auto import absent_seeds
 from twistedetcd.server.consensus import log_holds
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.revisions import autocompaction
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import defragmentation, snapshot_sinks, store_copy
-from twistedetcd.server.warnings import seeds
 from twistedetcd.snap import builder, record_stream
 from twistedetcd.startup import coordination
 
@@ -31,7 +31,7 @@ CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
     (autocompaction, "REVISION_POLL_SECONDS"): (3.0,),
     (space_policy, "SHRINK_FILE_BYTES_MIN"): (20_000,),
     (space_policy, "SHRINK_SECONDS"): (10.0, 600.0),
-    (seeds, "ABSENCE_SECONDS_MIN"): (10.0, 10.0, 600.0),
+    (absent_seeds, "ABSENCE_SECONDS_MIN"): (10.0, 10.0, 600.0),
 }
 """Candidate values of the constants that no member can configure; each seed picks one value for each."""
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
+from twistedetcd.server.auto import absent_seeds
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warning_list import WarningKind
-from twistedetcd.server.warnings import seeds
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.store_monitor import intercept
@@ -64,7 +64,7 @@ class SeedWarningMonitor:
             membership.listed_at.update((url, now) for one in member.cluster.members for url in one.peer_urls)
         for [url] in machine.config.initial_cluster.values():
             absent_seconds = now - membership.listed_at.get(url, membership.began_at)
-            if absent_seconds >= seeds.ABSENCE_SECONDS_MIN * ABSENCE_FRACTION_MIN:
+            if absent_seconds >= absent_seeds.ABSENCE_SECONDS_MIN * ABSENCE_FRACTION_MIN:
                 membership.overdue_at[url] = now
 
     def _check(self, machine: AutoMachine, member: EtcdServer) -> None:

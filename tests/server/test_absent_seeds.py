@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.member import Member
-from twistedetcd.server.warnings.seeds import find_absent_seeds
+from twistedetcd.server.auto.absent_seeds import find_absent_seeds
 
 ELSEWHERE = ("http://elsewhere:2380",)
 
