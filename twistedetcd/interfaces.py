@@ -9,8 +9,9 @@ The four contracts.  Each has a factory, which is the Twisted plugin, and a suit
   `IReadOnlyWALFactory`.
 - `IPeerTransport` carries messages to other members, and delivers theirs to an `IRaftReceiver`.  Snapshots
   travel from an `IImage` to an `IImageSink`.  Its factory is `IPeerTransportFactory`.  Optional:
-  `IPeerNetworkFactory`, `IRecordStreamCarrier`, `IHTTPCarrier`, `IPeerObservatory`; the receiver may also
-  provide `IConnectionObserver`, `IDirectoryChecker`, `IOriginChecker` and `IVersionReporter`.
+  `IPeerNetworkFactory`, `IRecipientChecker`, `IRecordStreamCarrier`, `IHTTPCarrier`, `IPeerObservatory`; the
+  receiver may also provide `IConnectionObserver`, `IDirectoryChecker`, `IOriginChecker` and
+  `IVersionReporter`.
 - `IApplier` sees each committed write, and may reject or change it.  Its factory is `IApplierFactory`.
 
 The client's interfaces:
@@ -95,6 +96,7 @@ __all__ = [
     "IReadOnlyWALFactory",
     "IReadTransaction",
     "IReadView",
+    "IRecipientChecker",
     "IRecordStreamCarrier",
     "ISegmentedWAL",
     "ISnapshotter",
@@ -1382,12 +1384,6 @@ class IRaftReceiver(Interface):
         """
         Handle an RPC that a peer made with `IPeerTransport.ask`, and return the response body.
 
-        Args:
-            sender: The peer that made the RPC.  A leader may count it toward a quorum, so pass on only
-                RPCs that are addressed to this member.
-            kind: The name of the RPC.
-            body: The encoded request.
-
         Raises:
             EtcdError: The RPC is rejected.  The peer's `IPeerTransport.ask` fails with this error.
         """
@@ -1533,6 +1529,15 @@ class IPeerTransport(Interface):
         A closed connection must be reflected immediately, because the safety check for member removal relies
         on this value.  An unresponsive peer may be reported as connected for a few more seconds.
         """
+
+
+class IRecipientChecker(Interface):
+    """
+    Optional interface of a peer transport that passes an RPC only to the member that it was made to.
+
+    That must hold even if another member now listens at the recipient's URL.  A leader can then take a
+    follower's lease renewals as proof that the follower recognizes it, which saves a round of heartbeats.
+    """
 
 
 class IRecordStreamCarrier(Interface):

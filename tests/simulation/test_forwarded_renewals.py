@@ -2,6 +2,8 @@
 
 from unittest.mock import patch
 
+from twisted.python.failure import Failure
+
 from tests.simulation import stale_reads
 from tests.simulation.members import is_message
 from tests.simulation.test_leader_changes import LEASE, RENEWAL, TTL, LeaderChangeScenario
@@ -29,6 +31,11 @@ class ForwardedRenewalScenario(LeaderChangeScenario):
         self.run_for(RESPONSE_SECONDS)
         self.assertEqual([TTL], [response.TTL for response in renewal])
         return is_renewed
+
+    def hold_raft_messages_of_the_old_leader(self):
+        self.world.network.hold(
+            lambda packet: self.old.member_id in (packet.sender, packet.to) and packet.message is not None
+        )
 
     def elect_at_once(self, *voters):
         """Elect the first of these members, before the old leader notices that it is cut off from them."""
@@ -81,6 +88,30 @@ class ThreeVoterTests(ForwardedRenewalScenario):
             seen_ttls.update(decode_int64s(with_round))
         self.assertEqual({RENEW_INDIVIDUALLY_TTL, 0, short_ttl}, seen_ttls)
 
+    def test_leader_that_has_failed_renews_nothing(self):
+        """An embedded member keeps its connections until the application stops it."""
+        follower, member = self.followers[0], self.assembly(self.old).member
+        member._controllers = member._controllers._replace(on_fatal_error=lambda failure: None)
+        member.failed(Failure(OSError("the disk has failed")))
+        self.assertEqual(TTL, self.request_and_wait(RENEWAL, follower).TTL)
+        self.assertEqual(0, member.leases.lessor.renewed)
+
+    def test_new_leader_responds_to_no_batch_until_it_has_applied_the_entries_of_its_predecessor(self):
+        successor, follower = self.followers
+        member = self.assembly(successor).member
+        # The lessor is promoted when the first entry of the term is applied.
+        with patch.object(member.leases, "start_as_leader"):
+            self.move_leader(successor)
+            self.run_for(RESPONSE_SECONDS)
+            # A known lease would be sent again singly, because it has no expiry yet.
+            renewal = self.ask(follower, pb.LeaseKeepAliveRequest(ID=LEASE + 1))
+            self.run_for(RESPONSE_SECONDS)
+        self.assertTrue(member.node.raft.is_leadership_confirmed_by(follower.member_id))
+        self.assertNoResult(renewal)
+        member.leases.start_as_leader()
+        self.run_for(1)
+        self.assertEqual(0, self.successResultOf(renewal).TTL)
+
     def states_in_which_a_follower_counts(self):
         """Let the leader hold a follower, then block it; return in which state it still needed no round."""
         follower = self.followers[0]
@@ -105,9 +136,7 @@ class ThreeVoterTests(ForwardedRenewalScenario):
         batches = self.world.network.hold(lambda packet: packet.to == self.old.member_id and is_batch(packet))
         early = self.ask(follower, RENEWAL)
         self.run_for(0.02)
-        self.world.network.hold(
-            lambda packet: self.old.member_id in (packet.sender, packet.to) and packet.message is not None
-        )
+        self.hold_raft_messages_of_the_old_leader()
         successor = self.elect_at_once(other, follower)
         self.request_and_wait(pb.LeaseRevokeRequest(ID=LEASE), successor)
         late = self.ask(follower, RENEWAL)
@@ -124,15 +153,33 @@ class ThreeVoterTests(ForwardedRenewalScenario):
         called_at = self.world.clock.seconds()
         renewal = self.ask(follower, RENEWAL)
         self.run_for(0.02)
-        self.world.network.hold(
-            lambda packet: self.old.member_id in (packet.sender, packet.to) and packet.message is not None
-        )
+        self.hold_raft_messages_of_the_old_leader()
         lessor = self.assembly(self.elect_at_once(other, follower)).member.leases.lessor
         batches.end()
         self.world.clock.run_until(called_at + TTL)
         self.assertEqual(TTL, self.successResultOf(renewal).TTL)
         self.assertEqual(0, lessor.renewed)
         self.assertIn(LEASE, lessor)
+
+
+class CheckpointTests(ForwardedRenewalScenario):
+    flags = (*ForwardedRenewalScenario.flags, "--feature-gates=LeaseCheckpoint=true")
+
+    def test_deposed_leader_does_not_renew_a_lease_that_its_successor_resumes_from_a_checkpoint(self):
+        follower, other = self.followers
+        lease_id, ttl, checkpoint_seconds = 2, 700, 300
+        self.request_and_wait(pb.LeaseGrantRequest(ID=lease_id, TTL=ttl), self.old)
+        self.run_for(checkpoint_seconds + 5)
+        self.assertTrue(self.assembly(other).member.leases.lessor._leases[lease_id].remaining_ttl)
+        batches = self.world.network.hold(is_batch)
+        renewal = self.ask(follower, pb.LeaseKeepAliveRequest(ID=lease_id))
+        self.run_for(0.02)
+        self.hold_raft_messages_of_the_old_leader()
+        leases = self.assembly(self.elect_at_once(other, follower)).member.leases
+        batches.end()
+        self.run_for(3)
+        self.assertEqual(ttl, self.successResultOf(renewal).TTL)
+        self.assertGreater(leases.time_to_live(lease_id)[0], ttl - 5)
 
 
 class FiveVoterTests(ForwardedRenewalScenario):

@@ -25,6 +25,7 @@ from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse, PutRequest
 from twistedetcd.testing.applier import ApplierKit
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.network import SimulatedTransport
+from twistedetcd.testing.peertransport import TWO
 from twistedetcd.testing.wal import WALKit
 from twistedetcd.wal.factory import SegmentedWAL, SegmentsFactory
 
@@ -111,6 +112,7 @@ class BrokenPluginTests(BrokenPluginCase):
             ("order", "send", lambda real, messages: real([*messages, *messages])),
             ("every_field_travels", "send", lambda real, sent: real([m._replace(commit=0) for m in sent])),
             ("answered", "ask", lambda *_: succeed(b"")),
+            ("rpc_reaches_only_its_recipient", "ask", lambda real, member, *others: real(TWO, *others)),
             ("active_since", "active_since", lambda real, member: real(member) or 0.0),
             ("snapshot", "send_snapshot", lambda real, message, image: image.close()),
         ):

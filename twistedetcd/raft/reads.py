@@ -95,9 +95,11 @@ def is_confirmed_by_rpc(raft: Raft, sender: int) -> bool:
     2. Every release sends a batch only to the leader of its own term, and the transport delivers it to no
        other member.  So neither of the two had seen a later term than this leader's when the renewals began.
     3. A later leader needs the vote of one of them, so none had been elected by then.  Every grant and
-       revocation that had been acknowledged is therefore in this leader's log.
+       revocation that had been acknowledged is therefore in this leader's log.  The batch leaves out a lease
+       whose change is there but not yet applied.
     4. A successor may be elected while the batch is in flight.  It starts the TTLs after the renewals began,
-       so each lease still lasts its TTL from the call.
+       so each lease still lasts its TTL from the call.  The batch leaves out a lease with a checkpoint, from
+       which the successor would resume instead.
 
     As for a read, the leader must have committed in its term: until then, its configuration may be outdated.
     """

@@ -11,7 +11,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
-from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
+from twistedetcd.interfaces import (
+    IImage,
+    IPeerTransport,
+    IRaftReceiver,
+    IRecipientChecker,
+    IRecordStreamCarrier,
+)
 from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
 from twistedetcd.peers.native.frames import URGENT_LANE_TYPES
 from twistedetcd.peers.traffic import report_lost_proposals
@@ -41,7 +47,7 @@ UNREACHABLE_REPORT_INTERVAL_SECONDS = 1.0
 """Minimum interval between two reports that a peer is unreachable."""
 
 
-@implementer(IPeerTransport, IRecordStreamCarrier)
+@implementer(IPeerTransport, IRecipientChecker, IRecordStreamCarrier)
 class SimulatedTransport:
     """
     The peer transport for one run of a member; created by `SimulatedNetwork.transport`.

@@ -32,7 +32,7 @@ from twisted.internet.protocol import Factory, Protocol
 from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import Code, EtcdError, MemberError, MemberRemovedError, TimeoutError
-from twistedetcd.interfaces import IImage, IImageSink, IPeerTransport, IRaftReceiver
+from twistedetcd.interfaces import IImage, IImageSink, IPeerTransport, IRaftReceiver, IRecipientChecker
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver, RecordingSink
@@ -489,6 +489,21 @@ class PeerTransportKit(_TestCaseBase):
         self.disconnect(ONE, TWO)
         self.assertRaises(TimeoutError, self.wait_for, self.one.ask(TWO, "word", b"", 2.0))
         self.assertRaises(TimeoutError, self.wait_for, self.one.ask(0x9999, "word", b"", 2.0))
+
+    def test_rpc_reaches_only_its_recipient(self) -> None:
+        """An `IRecipientChecker` must not pass an RPC to a member that has taken over the recipient's URL."""
+        if not IRecipientChecker.providedBy(self.one):
+            return
+        three = self.make(THREE)
+        three.add_peer(ONE, self.urls(ONE))
+        three.start(RecordingReceiver(THREE, CLUSTER_ID))
+        self.one.add_peer(THREE, self.urls(THREE))
+        self.until(lambda: self.one.active_since(THREE) is not None)
+        self.wait_for(three.stop())
+        self.at_two.answers = lambda sender, kind, body: succeed(b"from another member")
+        self.one.add_peer(THREE, self.urls(TWO))
+        self.advance(5.0)
+        self.assertRaises(EtcdError, self.wait_for, self.one.ask(THREE, "word", b"", 2.0))
 
     # Snapshots.
 

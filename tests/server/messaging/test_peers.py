@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
+from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import alsoProvides, implementer
@@ -31,7 +32,13 @@ from twistedetcd.errors import (
     TooManyRequestsError,
     UnsupportedError,
 )
-from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
+from twistedetcd.interfaces import (
+    IImage,
+    IPeerTransport,
+    IRaftReceiver,
+    IRecipientChecker,
+    IRecordStreamCarrier,
+)
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import (
     APPEND_THREAD,
@@ -70,7 +77,7 @@ CLUSTER = 0xC1
 TIMEOUT_SECONDS = 7.0
 
 
-@implementer(IPeerTransport)
+@implementer(IPeerTransport, IRecipientChecker)
 class SpyTransport:
     """A transport that records its calls; the test completes its peer RPCs."""
 
@@ -486,6 +493,11 @@ class PeerRPCTests(PeersCase):
 
     def test_handler_does_not_learn_a_sender_that_was_removed(self) -> None:
         self.change(ConfChangeType.REMOVE_NODE, Member(ONE, ()))
+        self.assertEqual(NO_MEMBER, self.sender_seen_by_handler(ONE))
+
+    def test_handler_learns_no_sender_from_a_transport_that_may_misdeliver_rpcs(self) -> None:
+        transport = proxyForInterface(IPeerTransport)(self.transport)
+        self.receiver._peers = Peers(transport, (SELF, CLUSTER), self.cluster, self.peers.rpc)
         self.assertEqual(NO_MEMBER, self.sender_seen_by_handler(ONE))
 
     def test_rpc_to_this_member_itself_has_no_sender(self) -> None:

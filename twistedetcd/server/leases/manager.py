@@ -306,7 +306,9 @@ class Leases:
 
     def _handle_renewal_batch(self, body: bytes, sender: int) -> Deferred[bytes]:
         lease_ids = decode_int64s(body)
-        if self.is_leader and self._dependencies.raft.is_leadership_confirmed_by(sender):
+        member = self._dependencies
+        is_serving = member.intake.error_after_close is None  # A failed member may keep its role.
+        if is_serving and self.is_leader and member.raft.is_leadership_confirmed_by(sender):
             return succeed(self._renew_batch(lease_ids))
         confirmed: Deferred[None] = Deferred()
         self._confirm_leadership_then_call(lambda: confirmed.callback(None), confirmed.errback)

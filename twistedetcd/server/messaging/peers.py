@@ -15,6 +15,7 @@ from twistedetcd.interfaces import (
     IPeerObservatory,
     IPeerTransport,
     IRaftReceiver,
+    IRecipientChecker,
     PeerStatistics,
 )
 from twistedetcd.server.messaging.peer_rpcs import SHUTDOWN_NOTICE_RPC
@@ -31,12 +32,14 @@ class Peers:
     Attributes:
         rpc: Makes and serves peer RPCs.
         urls: The peer URLs that the transport has, by member ID. Read-only.
+        checks_recipients: Whether the transport passes on only the RPCs that were made to this member.
     """
 
     def __init__(
         self, transport: IPeerTransport, identity: tuple[int, int], cluster: Cluster, rpc: RPCDispatcher
     ) -> None:
         self._transport = IPeerTransport(transport)
+        self.checks_recipients: bool = IRecipientChecker.providedBy(transport)
         self.member_id, self.cluster_id = identity
         self._cluster = cluster
         self.rpc = rpc

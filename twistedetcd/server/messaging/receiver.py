@@ -278,6 +278,7 @@ class PeerReceiver:
             self._guard.record_etcd_member(sender)
         else:
             # A peer RPC can stand in for a heartbeat response, so it counts only if that response would.
-            accepted_sender = sender if self._accepts_raft_messages_from(sender) else NO_MEMBER
-            return self._peers.rpc.answer(kind, body, accepted_sender)
+            # Unlike that response, it does not name its recipient, so only the transport can check that.
+            counts = self._peers.checks_recipients and self._accepts_raft_messages_from(sender)
+            return self._peers.rpc.answer(kind, body, sender if counts else NO_MEMBER)
         return succeed(b"")
