@@ -94,3 +94,8 @@ class ConnectionFailureTests(SynchronousTestCase):
         for endpoint in "localhost:1", f"user:{SECRET}@127.0.0.1:1":
             os.environ["AWS_ENDPOINT_URL"] = endpoint
             self.assertIn("must be a URL that begins with https://", self.get_error())
+
+    def test_endpoint_with_an_underscore_in_its_host_is_explained(self):
+        """Docker Compose allows such names, but boto3 refuses them before it connects."""
+        os.environ["AWS_ENDPOINT_URL"] = "http://my_store.invalid:1"
+        self.assertIn("underscore", self.get_error())

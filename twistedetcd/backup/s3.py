@@ -166,7 +166,10 @@ def _explain(error: BaseException) -> str:
     from botocore.exceptions import SSLError
 
     if isinstance(error, ValueError) and str(error).startswith("Invalid endpoint"):
-        return ": the endpoint, as in AWS_ENDPOINT_URL, must be a URL that begins with https:// or http://"
+        return (
+            ": the endpoint, as in AWS_ENDPOINT_URL, must be a URL that begins with https:// or http://, "
+            "and its host must be a valid DNS name, which has no underscore, or an IP address"
+        )
     if not isinstance(error, SSLError):
         return ""
     cause = error.kwargs["error"]
