@@ -46,6 +46,7 @@ BUFFERED_BYTES_MAX = 32 << 20
 """The same limit for the encoded size of the buffered events.  The last response may exceed either."""
 INITIAL_BACKOFF_SECONDS = 0.2
 BACKOFF_SECONDS_MAX = 5.0
+_ALL_WATCHES_ID = -1  # marks the response to a progress request
 _NON_RETRYABLE_STATUS_CODES = {
     Code.INVALID_ARGUMENT,
     Code.PERMISSION_DENIED,
@@ -180,6 +181,8 @@ class WatchStream:
         self.revision = self._last_received_revision
         self._reached_revision = reached_revision
         """The highest revision that the store is known to have reached.  The start may be in the future."""
+        self._unconfirmed_progress_revision = -1
+        """The response to `request_progress` on the current stream, unless events have followed it."""
         self.begun = OneShotSignal()
         self._is_resuming = False
         self._revision_check: Deferred[Any] | None = None
@@ -207,9 +210,22 @@ class WatchStream:
         """Why the watch has failed.  `next` raises it only after the buffered events."""
         return None if self._terminal_failure is None else self._terminal_failure.value
 
+    def request_progress(self) -> None:
+        """
+        Advance `first_undelivered_revision` on an idle range.  Call this at intervals of many seconds.
+
+        Early releases of etcd 3.5 can respond ahead of the events up to that revision.  So a response counts
+        only at the next call, and only if its stream has stayed open and has delivered no event since.
+        """
+        if self._watch_call is None:
+            return
+        self._last_received_revision = max(self._last_received_revision, self._unconfirmed_progress_revision)
+        self._watch_call.send(WatchRequest(progress_request={}), lasts=True)
+
     # The watch stream.
 
     def _open_stream(self) -> None:
+        self._unconfirmed_progress_revision = -1
         request = WatchCreateRequest()
         request.CopyFrom(self._watch_create_request)
         request.start_revision = self._last_received_revision + 1
@@ -254,6 +270,7 @@ class WatchStream:
                 self._end_with_failure(Failure(EtcdError.told(Code.INTERNAL, text)))
                 return
             self._last_received_revision = last
+            self._unconfirmed_progress_revision = -1
             self._buffered_events += response.events
             self._deliver_next_event()
             if self._buffered_events:  # measuring encodes the response, so skip it if the consumer keeps up
@@ -262,6 +279,8 @@ class WatchStream:
                 self._buffered_bytes += size
             if len(self._buffered_events) > BUFFERED_EVENTS_MAX or self._buffered_bytes > BUFFERED_BYTES_MAX:
                 self._close_stream()
+        elif response.watch_id == _ALL_WATCHES_ID:
+            self._unconfirmed_progress_revision = response.header.revision
         else:
             # A progress notification.
             self._last_received_revision = max(self._last_received_revision, response.header.revision)

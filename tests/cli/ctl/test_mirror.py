@@ -106,8 +106,8 @@ class PolicyTests(SynchronousTestCase):
             self.assertEqual(expected, is_too_large(error), repr(error))
 
 
-def fake_source(**methods):
-    channel = Mock(closed=False, **methods)
+def fake_source(clock, **methods):
+    channel = Mock(closed=False, clock=clock, **methods)
     directlyProvides(channel, IChannel)
     return channel
 
@@ -130,11 +130,11 @@ class FakeDestination:
         self.attempt_count = 0
         self.revision = 10
         self.request_bytes_max = 10 << 20
-        self.is_up_at_start = True
+        self.status_error = None
 
     def call(self, path, request, seconds=None):
         if path.endswith("Status"):
-            return succeed(StatusResponse()) if self.is_up_at_start else fail(UNSENT)
+            return fail(self.status_error) if self.status_error else succeed(StatusResponse())
         self.attempt_count += 1
         outcome = self.outcomes.pop(0) if self.outcomes else None
         if isinstance(outcome, Deferred):
@@ -219,7 +219,7 @@ class OutageTests(TwoClustersCase):
 
     def test_destination_that_has_never_responded_ends_the_command(self):
         self.write("a")
-        self.destination.is_up_at_start = False
+        self.destination.status_error = UNSENT
         self.destination.outcomes = [UNSENT]
         status, lines = self.mirror()
         self.assertEqual((1, "Error: context deadline exceeded"), (status, lines[-1]))
@@ -228,10 +228,17 @@ class OutageTests(TwoClustersCase):
     def test_destination_that_was_down_only_at_the_start_is_waited_for_after_a_write(self):
         self.write("a")
         self.write("b")
-        self.destination.is_up_at_start = False
+        self.destination.status_error = UNSENT
         self.destination.outcomes = [None, UNSENT]
         self.mirror("--rev=2")
         self.assertEqual(["a", "b"], self.destination.transactions)
+
+    def test_destination_that_shows_its_status_only_to_root_has_responded(self):
+        self.write("a")
+        self.destination.status_error = PermissionDeniedError()
+        self.destination.outcomes = [UNSENT]
+        self.mirror("--rev=2")
+        self.assertEqual(["a"], self.destination.transactions)
 
     def test_write_of_unknown_outcome_is_never_repeated(self):
         self.write("a")
@@ -258,7 +265,7 @@ class ResumeTests(TwoClustersCase):
                 self.call_later(number / 2, received, response)
             return Mock(ended=Deferred())
 
-        self.source = fake_source(call=self.process.channel.call, open=open_watch)
+        self.source = fake_source(self.running.clock, call=self.process.channel.call, open=open_watch)
 
     def test_interrupt_names_the_revision_after_the_copy_and_ends_by_its_signal(self):
         self.write("a")
@@ -274,7 +281,7 @@ class ResumeTests(TwoClustersCase):
         self.assertEqual([resume_advice(3)], self.mirror("--rev=2")[1])
 
     def test_interrupt_while_the_source_is_down_names_the_same_revision_again(self):
-        self.source = fake_source(call=lambda *_: fail(UnsentError("refused")))
+        self.source = fake_source(self.running.clock, call=lambda *_: fail(UnsentError("refused")))
         self.call_later(1.0, self.process.interrupt)
         self.assertEqual([resume_advice(7)], self.mirror("--rev=7")[1])
 
@@ -289,6 +296,38 @@ class ResumeTests(TwoClustersCase):
         """An older one might have been compacted."""
         self.script_watch(WatchResponse(header={"revision": 50}))
         self.assertEqual([resume_advice(51)], self.mirror()[1])
+
+    def test_named_revision_is_not_compacted_although_the_keys_have_been_idle(self):
+        """A member's own progress notifications are ten minutes apart, and compactions often five."""
+        self.patch(mirror, "PROGRESS_REQUEST_INTERVAL_SECONDS", 1.0)
+        for seconds in (0.2, 0.4):
+            self.call_later(seconds, self.running.put, b"other")
+        self.assertEqual([resume_advice(4)], self.mirror("--prefix=idle")[1])
+
+    def test_requested_progress_that_has_overtaken_events_skips_none(self):
+        """Early releases of etcd 3.5 can respond to a progress request ahead of a watch's events."""
+        self.patch(mirror, "PROGRESS_REQUEST_INTERVAL_SECONDS", 1.2)
+        progress = WatchResponse(watch_id=-1, header={"revision": 50})
+        events = WatchResponse(header={"revision": 50}, events=[{"kv": {"key": b"a", "mod_revision": 2}}])
+        self.script_watch(progress, events)
+        self.assertEqual((STILL_RUNNING, [resume_advice(3)]), self.mirror())
+        self.assertEqual(["a"], self.destination.transactions)
+
+    def test_requested_progress_does_not_count_once_its_stream_has_ended(self):
+        self.patch(mirror, "PROGRESS_REQUEST_INTERVAL_SECONDS", 1.2)
+        streams = []
+
+        def open_watch(path, received):
+            streams.append(Mock(ended=Deferred()))
+            if len(streams) == 1:
+                self.call_later(0.3, received, WatchResponse(watch_id=-1, header={"revision": 50}))
+                self.call_later(0.4, streams[0].ended.errback, UNANSWERED)
+            else:
+                self.call_later(0.1, received, WatchResponse(created=True, header={"revision": 50}))
+            return streams[-1]
+
+        self.source = fake_source(self.running.clock, call=self.process.channel.call, open=open_watch)
+        self.assertEqual([resume_advice(2)], self.mirror()[1])
 
     def test_compacted_source_needs_a_new_copy(self):
         for key in "abc":
@@ -313,6 +352,7 @@ class ResumeTests(TwoClustersCase):
         status, [advice, error] = self.mirror()
         self.assertEqual((1, NEW_COPY_ADVICE), (status, advice))
         self.assertIn("went back from 2 to 1", error)
+        self.assertRegex(advice, "only copy.*save.*delete")
 
     def test_revision_that_the_source_has_not_reached_is_accepted_with_a_warning(self):
         self.write("a")

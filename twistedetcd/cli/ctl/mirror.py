@@ -25,14 +25,17 @@ from twistedetcd.pb.rpc_pb2 import RangeRequest, RequestOp, WatchCreateRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 
 PROGRESS_PRINT_INTERVAL_SECONDS = 30.0
+PROGRESS_REQUEST_INTERVAL_SECONDS = 30.0
+"""The printed ``--rev`` lags by at most two of these, and automatic compaction usually keeps five minutes."""
 PAGE_BYTES = 4 << 20
 """The size that the first copy aims at in each read, which has to finish within ``--command-timeout``."""
 FIRST_PAGE_KEYS = 8
 """Few, because the size of the values is not known yet."""
 PAGE_KEYS_MAX = 1000
 NEW_COPY_ADVICE = (
-    "A new copy is needed: run the command without --rev. "
-    "That deletes nothing, so first delete the mirrored keys in the destination."
+    "A new copy is needed. If the source has lost data, the destination may hold the only copy, so save it. "
+    "Then delete the mirrored keys in the destination, because a new copy deletes nothing, "
+    "and run the command without --rev."
 )
 
 
@@ -79,6 +82,9 @@ class _ChangeFollower:
         """Follow the changes until an error.  The source is known to have reached ``reached_revision``."""
         request = WatchCreateRequest(**self._prefixes.source_range, start_revision=self._start_revision)
         watch = self._watch = WatchStream(self._source.channel, self._source.clock, request, reached_revision)
+        progress_requests = LoopingCall(watch.request_progress)
+        progress_requests.clock = self._source.clock
+        progress_requests.start(PROGRESS_REQUEST_INTERVAL_SECONDS, now=False)
         changes: list[RequestOp] = []
         try:
             while (event := await watch.next()) is not None:
@@ -93,6 +99,7 @@ class _ChangeFollower:
             self._is_destination_restored = True
             raise
         finally:
+            progress_requests.stop()
             watch.cancel()
 
     def describe_next_step(self) -> str:

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.retry import RetryAction, choose_retry_action
-from twistedetcd.errors import Code, EtcdError, RequestTooLargeError, UnsentError
+from twistedetcd.errors import Code, EtcdError, PermissionDeniedError, RequestTooLargeError, UnsentError
 from twistedetcd.pb.rpc_pb2 import RequestOp, StatusRequest, TxnResponse
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.raft.describe import quoted
@@ -98,6 +98,8 @@ class Destination:
 
         def on_failure(failure: Failure) -> None:
             failure.trap(EtcdError)  # If the cause lasts, the first write reports it.
+            if failure.check(PermissionDeniedError):  # Some releases of etcd show their status only to root.
+                self._has_responded = True
 
         self._client.call(PATH_BY_NAME["Maintenance/Status"], StatusRequest()).addCallbacks(
             on_response, on_failure
