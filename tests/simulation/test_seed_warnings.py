@@ -44,7 +44,7 @@ class SeedSteps:
             one.name: warning.message
             for one in running
             for warning in self.assembly(one).member.warnings.current()
-            if warning.kind is WarningKind.SEEDS
+            if warning.kind is WarningKind.BACKUP and warning.subject.startswith(absent_seeds.SUBJECT_PREFIX)
         }
 
     def assert_quiet(self, seconds=ABSENCE_SECONDS + NOTICE_SECONDS):

@@ -37,7 +37,6 @@ class WarningKind(StrEnum):
     DISK = auto()
     CERTIFICATE = auto()
     BACKUP = auto()
-    SEEDS = auto()
     FILE_DESCRIPTORS = auto()
     CLOCK_DRIFT = auto()
     PENDING_ACTION = auto()

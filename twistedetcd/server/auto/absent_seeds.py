@@ -19,6 +19,7 @@ ABSENCE_SECONDS_MIN = 600.0
 """Longer than it takes to replace a seed, or for all seeds to join a restored member."""
 CONFIRMATION_SECONDS_MAX = 30.0
 """How long a confirmed member list counts.  This outlasts an election, which must not restart the count."""
+SUBJECT_PREFIX = "absent seed "
 
 
 def find_absent_seeds(
@@ -83,9 +84,9 @@ class AbsentSeedCheck:
     def _describe(self, name: str) -> MemberWarning:
         urls = ",".join(self._config.initial_cluster[name])
         return MemberWarning(
-            WarningKind.SEEDS,
+            WarningKind.BACKUP,
             f"No member has the address of the seed {name}, {urls}, so after a total loss the others would "
             "wait for it, and neither restore nor form the cluster. Start that seed with an empty data "
             "directory, or else restart each member with the current addresses in --initial-cluster.",
-            subject=urls,
+            subject=SUBJECT_PREFIX + urls,
         )

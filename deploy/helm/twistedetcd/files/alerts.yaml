@@ -66,7 +66,7 @@ groups:
           action: The member's log and the console say why.
       - alert: TwistedetcdWarning
         # The other kinds have rules of their own, which also cover members of earlier releases.
-        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk|backup|applier|peer_proxy|seeds"} > 0
+        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk|backup|applier|peer_proxy"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:

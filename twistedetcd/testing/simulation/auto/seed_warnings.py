@@ -8,7 +8,6 @@ from math import inf
 
 from twistedetcd.server.auto import absent_seeds
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.warning_list import WarningKind
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.store_monitor import intercept
@@ -69,11 +68,12 @@ class SeedWarningMonitor:
 
     def _check(self, machine: AutoMachine, member: EtcdServer) -> None:
         for warning in member.warnings.current():
-            if warning.kind is not WarningKind.SEEDS:
+            if not warning.subject.startswith(absent_seeds.SUBJECT_PREFIX):
                 continue
-            overdue_at = self._membership_of(machine).overdue_at.get(warning.subject, -inf)
+            url = warning.subject.removeprefix(absent_seeds.SUBJECT_PREFIX)
+            overdue_at = self._membership_of(machine).overdue_at.get(url, -inf)
             is_late = self._world.clock.seconds() - overdue_at > LATE_SECONDS_MAX
-            if is_late or member.cluster.member_by_peer_url(warning.subject) is not None:
+            if is_late or member.cluster.member_by_peer_url(url) is not None:
                 self._world.problem(machine.name, f"warns falsely: {warning.message}")
             else:
                 self._cluster.action_counts["seed_warnings"] += 1
