@@ -89,6 +89,14 @@ def stop_load() -> list[Step]:
     return quiet("await_write", "touch stop; wait $load || { cat load.log; false; }")
 
 
+class NewCaTests(ShellCase):
+    def test_repeating_the_first_step_overwrites_no_ca(self) -> None:
+        *create, _, _, _, _, _, _ = commands_of("tls.md", "Replacing the CA")
+        steps = quiet("echo certificate > ca.pem; echo key > ca.key", *create)
+        steps += quiet("sha256sum ca.* old/* both.pem > sums", *(f"{one} || true" for one in create))
+        self.check([*steps, *quiet("sha256sum --check sums")])
+
+
 @if_long
 class ClusterProcedureTests(ShellCase):
     def test_moved_member_keeps_every_write_and_the_cluster_still_restores_itself(self) -> None:
