@@ -23,8 +23,8 @@ NOTICE_SECONDS = 4 * POLL_SECONDS
 OLD_URL = "http://10.0.0.3:2380"
 NEW_URL = "http://10.0.0.9:2380"
 REMEDIES = (
-    "Start that seed with an empty data directory, or else restart each member with the current addresses in "
-    "--initial-cluster."
+    "Start a new member at that address with an empty data directory, or else restart the members, one at a "
+    "time, with the current addresses in --initial-cluster."
 )
 
 

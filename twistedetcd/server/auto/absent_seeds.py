@@ -83,10 +83,12 @@ class AbsentSeedCheck:
 
     def _describe(self, name: str) -> MemberWarning:
         urls = ",".join(self._config.initial_cluster[name])
+        # Not "start that seed": a member that has moved still has the seed's name, and must keep its data.
         return MemberWarning(
             WarningKind.BACKUP,
             f"No member has the address of the seed {name}, {urls}, so after a total loss the others would "
-            "wait for it, and neither restore nor form the cluster. Start that seed with an empty data "
-            "directory, or else restart each member with the current addresses in --initial-cluster.",
+            "wait for it, and neither restore nor form the cluster. Start a new member at that address "
+            "with an empty data directory, or else restart the members, one at a time, with the current "
+            "addresses in --initial-cluster.",
             subject=SUBJECT_PREFIX + urls,
         )
