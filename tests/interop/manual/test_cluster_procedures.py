@@ -26,8 +26,8 @@ ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION=true
 """The last one is needed because every connection comes from 127.0.0.1."""
 FUNCTIONS = """
 systemctl() {
-    if [ $1 != start ]; then kill $(cat pid); wait $(cat pid); fi
-    if [ $1 != stop ]; then launch; ready; fi
+    case $1 in stop | disable | restart) kill $(cat pid); wait $(cat pid);; esac
+    case $1 in enable | restart) launch; ready;; esac
 }
 launch() {
     : > member.log
