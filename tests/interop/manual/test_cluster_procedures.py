@@ -41,7 +41,8 @@ on() { cd $1; eval "$2"; local status=$?; cd ..; return $status; }
 give_client() { cp $1 client/new && mv client/new client/$2; }
 await_write() { rm -f wrote; until [ -e wrote ]; do kill -0 $load || return; sleep 0.1; done; }
 true"""
-HEALTHY = ("twistedetcdctl check cluster", "No warnings; checked 3 of 3 members.\n")
+CHECK = "twistedetcdctl check cluster"
+HEALTHY = (f"{CHECK} | grep -v ^Releases:", "No warnings; checked 3 of 3 members.\n")
 
 
 def localize(text: str) -> str:
@@ -102,7 +103,7 @@ class ClusterProcedureTests(ShellCase):
     def test_moved_member_keeps_every_write_and_the_cluster_still_restores_itself(self) -> None:
         commands = commands_of("auto-cluster.md", "Moving a member")
         issue, update, stop, install, edit, start, edit_seeds, restart, endpoints, check = commands
-        self.assertEqual(HEALTHY[0], check)
+        self.assertEqual(CHECK, check)
         move = [
             *quiet(issue, update, "cp m3.pem m3"),
             *on("m3", stop, install, edit, start),
