@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
+
+from tests.simulation.restore_scenario import RestoreScenario
 from tests.simulation.scenario import ClusterScenario
 from tests.tiers import extended, quick
 from twistedetcd.errors import Code
@@ -213,3 +216,16 @@ class ElectionTickAdvanceTests(ClusterScenario):
 
     def test_cluster_serves_before_the_first_election_timeout(self) -> None:
         self.assertLess(self.world.clock.seconds(), 5.0)
+
+
+class CrashDuringStopTests(RestoreScenario):
+    def test_collecting_a_member_that_crashed_while_it_stopped_runs_none_of_its_code(self):
+        """The collector may get to it in a later seed, which would then not replay."""
+        self.create()
+        self.form()
+        assembly = self.assembly(self.machine)
+        self.patch(assembly.member, "stop", Deferred)
+        stopping = assembly.stop()
+        stopping.send(None)
+        stopping.close()  # as the garbage collector does
+        self.assertTrue(assembly.backups.running)

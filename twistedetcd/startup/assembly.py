@@ -261,13 +261,16 @@ class MemberAssembly:
 
     async def stop(self) -> None:
         """Stop the member as `EtcdServer.stop` does, and complete its backup as far as time allows."""
-        if self.backups is not None:
-            await self.backups.wait_until_restorable()
+        if self.backups is None:
+            await self.member.stop()
+            return
+        await self.backups.wait_until_restorable()
         try:
             await self.member.stop()
-        finally:
-            if self.backups is not None:
-                await self.backups.stopService()
+        except Exception:  # A `finally` would also run if the garbage collector closed this coroutine.
+            await self.backups.stopService()
+            raise
+        await self.backups.stopService()
 
     def _build_member_state(self) -> MemberState:
         config, disk = self._config, self.disk
