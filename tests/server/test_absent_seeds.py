@@ -1,4 +1,4 @@
-"""Which seeds count as absent.  `tests.simulation.test_seed_warnings` has the timing."""
+"""Which seeds count as absent.  `tests.simulation.auto.test_seed_warnings` has the timing."""
 
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,4 +1,8 @@
-"""Whole clusters on a simulated clock, network and disks.  A sample of each simulation is marked quick."""
+"""
+Whole clusters on a simulated clock, network and disks.  A sample of each simulation is marked quick.
+
+Most subpackages are named for the part of ``server/`` that they test.  The modules here are shared by them.
+"""
 
 from tests.tiers import extended
 

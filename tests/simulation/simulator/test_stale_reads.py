@@ -30,9 +30,9 @@ FAULT_AND_FIRST_SEED = {
     "renewal-among-five": ("failover", 1),
 }
 CAUGHT_ELSEWHERE = {
-    "context-after-restart",  # by tests.simulation.test_read_contexts
+    "context-after-restart",  # by tests.simulation.consensus.test_read_contexts
     "shortcut-for-learner",  # by tests.raft.test_mutations
-    "renewal-for-held-sender",  # by tests.simulation.test_forwarded_renewals
+    "renewal-for-held-sender",  # by tests.simulation.leases.test_forwarded_renewals
 }
 
 

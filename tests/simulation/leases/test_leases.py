@@ -1,4 +1,4 @@
-"""Regression tests for leases, and for compactions during snapshot installation, in simulated clusters."""
+"""Leases, and for compactions during snapshot installation, in simulated clusters."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.simulation.test_snapshot_regressions import SnapshotScenario
+from tests.simulation.storage.test_received_snapshots import SnapshotScenario
 from twistedetcd.apply import request as kinds
 from twistedetcd.member_data import disk
 from twistedetcd.pb.rpc_pb2 import (

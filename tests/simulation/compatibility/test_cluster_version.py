@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.simulation.auto_scenario import AutoScenario
-from tests.simulation.test_upgrades import CANCEL, UpgradeScenario
+from tests.simulation.compatibility.test_upgrades import CANCEL, UpgradeScenario
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.compatibility.versions import VERSION_POLL_SECONDS
 

@@ -1,4 +1,4 @@
-"""Regression tests for acknowledged writes and linearizable reads in simulated clusters."""
+"""Acknowledged writes and linearizable reads in simulated clusters."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.logger import globalLogPublisher
 
-from tests.simulation import test_printed_commands as printed
+from tests.simulation.restoring import test_printed_commands as printed
 from tests.tiers import if_long
 from twistedetcd.backup import service
 from twistedetcd.backup.encryption.keys import BackupKeys

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, fail
 
 from tests.logs import captured_logs
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_warnings import WarningScenario
+from tests.simulation.warnings.test_warnings import WarningScenario
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY

@@ -5,8 +5,8 @@ from unittest.mock import patch
 from twisted.python.failure import Failure
 
 from tests.simulation import stale_reads
+from tests.simulation.leader_change.test_leader_changes import LEASE, RENEWAL, TTL, LeaderChangeScenario
 from tests.simulation.members import is_message
-from tests.simulation.test_leader_changes import LEASE, RENEWAL, TTL, LeaderChangeScenario
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.leases.forwarding import RENEW_INDIVIDUALLY_TTL, decode_int64s, encode_int64s

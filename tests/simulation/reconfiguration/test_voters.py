@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest import mock
 
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_snapshot_regressions import SnapshotScenario, opened
+from tests.simulation.storage.test_received_snapshots import SnapshotScenario, opened
 from twistedetcd.cluster.member import Member
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.member_data import membership_repair

@@ -1,4 +1,4 @@
-"""Regression tests for users and permissions in simulated clusters."""
+"""Users and permissions in simulated clusters."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from tests.simulation.test_snapshot_regressions import SnapshotScenario
-from tests.simulation.test_upgrades import UpgradeScenario
+from tests.simulation.compatibility.test_upgrades import UpgradeScenario
+from tests.simulation.storage.test_received_snapshots import SnapshotScenario
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.errors import AuthOldRevisionError, InvalidAuthTokenError

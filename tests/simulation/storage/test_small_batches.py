@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_voters import opened
+from tests.simulation.reconfiguration.test_voters import opened
 from tests.tiers import extended, quick
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.storage.committer import is_worth_committing

@@ -1,4 +1,4 @@
-"""Regression tests for snapshots received from other members."""
+"""Snapshots received from other members."""
 
 from __future__ import annotations
 

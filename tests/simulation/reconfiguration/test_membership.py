@@ -1,4 +1,4 @@
-"""Regression tests for membership changes in simulated clusters."""
+"""Membership changes in simulated clusters."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 from twisted.internet.defer import succeed
 
-from tests.simulation.test_snapshot_regressions import SnapshotScenario
+from tests.simulation.storage.test_received_snapshots import SnapshotScenario
 from twistedetcd.errors import DataDamagedError, LeaderChangedError, MemberError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DefragmentRequest, PutRequest
 

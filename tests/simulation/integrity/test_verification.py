@@ -7,7 +7,7 @@ from twisted.python.failure import Failure
 
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_warnings import WarningAssertions, WarningScenario
+from tests.simulation.warnings.test_warnings import WarningAssertions, WarningScenario
 from tests.tiers import LONG
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb

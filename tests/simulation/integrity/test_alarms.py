@@ -1,4 +1,4 @@
-"""Regression tests for quotas, alarms and corruption checks in simulated clusters."""
+"""Quotas, alarms and corruption checks in simulated clusters."""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ from itertools import pairwise
 
 from twisted.internet.defer import succeed
 
+from tests.simulation.leader_change.test_slow_leader import SlowLeaderScenario
 from tests.simulation.members import MembershipScenario, is_message
-from tests.simulation.test_slow_leader import SlowLeaderScenario
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.leader_change import avoidance as leadership_avoidance

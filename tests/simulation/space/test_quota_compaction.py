@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.logs import captured_logs
-from tests.simulation.test_alarm_regressions import AlarmScenario
+from tests.simulation.integrity.test_alarms import AlarmScenario
 from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE

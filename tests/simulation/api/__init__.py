@@ -1,0 +1,1 @@
+"""What clients see of users, locks and reverts in a cluster."""

@@ -1,0 +1,1 @@
+"""Self-managing clusters: `server/auto` and `startup/auto`."""

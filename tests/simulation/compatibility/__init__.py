@@ -1,0 +1,1 @@
+"""Members that run different releases, appliers or programs."""

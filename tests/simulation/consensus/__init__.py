@@ -1,0 +1,1 @@
+"""Writes and linearizable reads on their way through Raft."""

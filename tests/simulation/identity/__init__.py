@@ -1,0 +1,1 @@
+"""Which history and which data directory each member has."""

@@ -1,0 +1,1 @@
+"""Alarms, damage and corruption checks."""

@@ -1,0 +1,1 @@
+"""Why leadership moves, and what requests see of it."""

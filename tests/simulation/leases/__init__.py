@@ -1,0 +1,1 @@
+"""Renewal, checkpointing and expiry of leases."""

@@ -1,0 +1,1 @@
+"""Automatic restores after a total loss: `startup/restoring`."""

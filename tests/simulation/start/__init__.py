@@ -1,0 +1,1 @@
+"""What a member does before it serves clients."""
