@@ -266,7 +266,7 @@ class RequestTooLargeError(EtcdError):
 
 
 class DefragmentationError(EtcdError):
-    """A member of release 0.3.0 or earlier could not defragment under its write load.  Retry under less."""
+    """An old member could not defragment under its write load.  Upgrade it, or retry under less."""
 
     code = Code.RESOURCE_EXHAUSTED
     message = "the store changes faster than it can be copied; defragment it when less is written"
