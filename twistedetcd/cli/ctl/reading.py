@@ -46,7 +46,7 @@ def trim_space(line: str) -> str:
     """
     Remove the white space around a line that is read as UTF-8, whatever the locale.
 
-    In a Latin-1 locale, `str.strip` would take the last byte of a UTF-8 ``à`` for a no-break space.
+    In a Latin-1 locale, ``str.strip`` would take the last byte of a UTF-8 ``à`` for a no-break space.
     """
     as_utf8 = os.fsencode(line).decode("utf-8", "surrogateescape")
     return os.fsdecode(as_utf8.strip().encode("utf-8", "surrogateescape"))
