@@ -48,7 +48,7 @@ class AvoidanceScenario(SlowLeaderScenario):
     def count_report_requests(self, seconds):
         kinds, answer = [], RPCDispatcher.answer
         patch = self.patch(
-            RPCDispatcher, "answer", lambda rpc, kind, body: kinds.append(kind) or answer(rpc, kind, body)
+            RPCDispatcher, "answer", lambda rpc, kind, *rest: kinds.append(kind) or answer(rpc, kind, *rest)
         )
         self.run_for(seconds)
         patch.restore()
