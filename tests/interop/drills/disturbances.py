@@ -44,6 +44,8 @@ class Disturbance(NamedTuple):
     inject: Callable[[Target], None]
     flags: Sequence[str]
     may_fail: Sequence[MayFail]
+    begin: Callable[[Target], None] | None = None
+    """Starts the fault earlier, while the bursts are still held back, so that no write escapes it."""
 
 
 def add_user(target: Target) -> None:
@@ -99,8 +101,11 @@ def restart(role: str, target: Target) -> None:
     target.cluster.start(name)
 
 
-def reset_peer_connections(target: Target) -> None:
+def drop_forwarded_writes(target: Target) -> None:
     target.proxy.drop_traffic(target.members[FOLLOWER], target.members[LEADER])
+
+
+def reset_peer_connections(target: Target) -> None:
     time.sleep(LOSS_SECONDS)
     target.proxy.heal()
 
@@ -149,7 +154,9 @@ DISTURBANCES = {
         partial(restart, FOLLOWER), LONG_TIMEOUTS, [streams_and_new_calls(FOLLOWER)]
     ),
     "restart-leader": Disturbance(partial(restart, LEADER), LONG_TIMEOUTS, [streams_and_new_calls(LEADER)]),
-    "peer-reset": Disturbance(reset_peer_connections, LONG_TIMEOUTS, [FORWARDED_WRITES]),
+    "peer-reset": Disturbance(
+        reset_peer_connections, LONG_TIMEOUTS, [FORWARDED_WRITES], drop_forwarded_writes
+    ),
     "kill-leader": Disturbance(kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES]),
     "pause-2s": Disturbance(partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES)]),
     "pause-8s": Disturbance(

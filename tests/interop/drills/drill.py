@@ -57,6 +57,9 @@ def run_drill(disturbance: Disturbance, directory: str, program: Sequence[str] =
         _deliver_bursts(target, bursts)
 
         began = time.monotonic()
+        if disturbance.begin:
+            disturbance.begin(target)
+        target.proxy.release_bulk_traffic()
         disturbance.inject(target)
         target.cluster.wait_until_serving()
         fault = Interval(began, time.monotonic())
@@ -123,7 +126,7 @@ def _running_loads(target: Target) -> Iterator[list[Load]]:
 
 
 def _deliver_bursts(target: Target, bursts: Sequence[Load]) -> None:
-    """Start the bursts. Commit none of their writes until all have arrived, however slow the machine."""
+    """Start the bursts, and hold them back between the members, so that all arrive before any commits."""
     cluster = target.cluster
     burst_bytes = BURST_WRITES * len(LARGE_VALUE)
     goals = {load.member: cluster.metric(load.member, RECEIVED_BYTES) + burst_bytes for load in bursts}
@@ -135,7 +138,6 @@ def _deliver_bursts(target: Target, bursts: Sequence[Load]) -> None:
         "the bursts to arrive",
         poll_seconds=PAUSE_SECONDS,
     )
-    target.proxy.release_bulk_traffic()
 
 
 def _wait_for_success(loads: Sequence[Load]) -> None:

@@ -68,12 +68,15 @@ for name in DISTURBANCES:
 class KnownBugTests(SynchronousTestCase):
     """The drills detect the bugs of release 0.7.0."""
 
-    def needlessly_failed_loads(self, name):
-        outcome = run_drill(DISTURBANCES[name], self.mktemp(), find_program("0.7.0", Path(self.mktemp())))
+    def needlessly_failed_loads(self, disturbance):
+        outcome = run_drill(disturbance, self.mktemp(), find_program("0.7.0", Path(self.mktemp())))
         return {(call.load, call.role) for call in outcome.needless_failures}
 
     def test_drill_detects_that_a_new_user_fails_waiting_writes(self):
-        self.assertIn((BURST, LEADER), self.needlessly_failed_loads("new-user"))
+        self.assertIn((BURST, LEADER), self.needlessly_failed_loads(DISTURBANCES["new-user"]))
 
     def test_drill_detects_that_lost_forwarded_writes_block_later_ones(self):
-        self.assertIn((BURST, FOLLOWER), self.needlessly_failed_loads("peer-reset"))
+        # The block ends after a request timeout, here 45 s. A later write must reach its deadline of 15 s
+        # before that, even if a busy machine starts it late.
+        disturbance = DISTURBANCES["peer-reset"]._replace(flags=["--election-timeout=20000"])
+        self.assertIn((BURST, FOLLOWER), self.needlessly_failed_loads(disturbance))
