@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import run
+from tests.interop.soak.launcher import count_unused_table_bytes
 from tests.interop.soak.rule import MB, SAMPLE_MAX, Checkpoint, Sample, exceeded_bounds
 from tests.tiers import if_long, quick
 
@@ -38,6 +39,17 @@ class RuleTests(SynchronousTestCase):
             ({"outage_garbage": 201, "writes": 18_000}, ["outage_garbage_bytes_per_write"]),
         ):
             self.assertEqual(expected, exceeded(**measurements), measurements)
+
+
+@quick
+class LiveHeapTests(SynchronousTestCase):
+    def test_space_that_a_dictionary_no_longer_needs_is_not_live(self):
+        cache = dict.fromkeys(range(30_000))
+        self.assertEqual(0, count_unused_table_bytes([cache]))
+        for key in range(800, len(cache)):
+            del cache[key]
+        self.assertGreater(count_unused_table_bytes([cache]), MB)
+        self.assertEqual(count_unused_table_bytes([cache]), count_unused_table_bytes([cache, [cache]]))
 
 
 class SoakTests(SynchronousTestCase):
