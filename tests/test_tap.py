@@ -33,6 +33,7 @@ from twistedetcd import tap
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
+from twistedetcd.startup import port_checks
 from twistedetcd.tap import (
     MemberProcess,
     Options,
@@ -219,6 +220,8 @@ class ProcessTests(TapCase):
         self.patch(reactor, "stop", lambda: exit_actions.append("stop"))
         self.patch(tap.yielding, "is_standalone_process", False)
         self.patch(tap, "ReactorWatchdog", lambda reactor, limit_seconds: Service())
+        # The check binds the default ports, which another test process or a developer's member may hold.
+        self.patch(port_checks, "check_ports_before_bootstrap", lambda config, groups: None)
         for name in ("dump_threads_on_sigquit", "ignore_signals"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
