@@ -33,7 +33,6 @@ from twistedetcd import tap
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
-from twistedetcd.startup import port_checks
 from twistedetcd.tap import (
     MemberProcess,
     Options,
@@ -43,6 +42,13 @@ from twistedetcd.tap import (
     use_monotonic_clock,
 )
 from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
+
+ANY_PORTS = (
+    "--listen-client-urls=http://127.0.0.1:0",
+    "--advertise-client-urls=http://localhost:2379",
+    "--listen-peer-urls=http://127.0.0.1:0",
+)
+"""A start checks its ports, and another process may hold the default ones."""
 
 
 class MemoryTests(SynchronousTestCase):
@@ -220,16 +226,14 @@ class ProcessTests(TapCase):
         self.patch(reactor, "stop", lambda: exit_actions.append("stop"))
         self.patch(tap.yielding, "is_standalone_process", False)
         self.patch(tap, "ReactorWatchdog", lambda reactor, limit_seconds: Service())
-        # The check binds the default ports, which another test process or a developer's member may hold.
-        self.patch(port_checks, "check_ports_before_bootstrap", lambda config, groups: None)
         for name in ("dump_threads_on_sigquit", "ignore_signals"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
-        return MemberProcess(self.options(*flags).config, own_log=False), exit_actions
+        return MemberProcess(self.options(*ANY_PORTS, *flags).config, own_log=False), exit_actions
 
     def test_startup_failure_is_logged_after_warnings_and_exits_with_1(self) -> None:
         process, exit_actions = self.process("--backend=nosql")
-        process._config = self.options("--max-request-bytes=99999999").config
+        process._config = self.options(*ANY_PORTS, "--max-request-bytes=99999999").config
         with captured_logs() as events:
             self.assertEqual(1, self.assertRaises(SystemExit, process.startService).code)
         self.assertEqual(
