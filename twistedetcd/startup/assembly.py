@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
 from twistedetcd.api.inspect.traffic import ClientTraffic
@@ -41,6 +41,7 @@ from twistedetcd.interfaces import (
     IBoundedWAL,
     ICallLink,
     IReadTransaction,
+    RunInThread,
 )
 from twistedetcd.member_data.applier_plugins import ApplierPlugins
 from twistedetcd.member_data.disk import MemberDisk
@@ -157,6 +158,8 @@ class MemberAssembly:
         self._applier_plugins = ApplierPlugins(config.applier)
         self._refused_request_counts = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
+        # There are several worker threads, and `ISnapshotter` must not be called concurrently.
+        self._run_snapshotter: RunInThread = partial(DeferredLock().run, host.run_in_worker)
         self._passwords = Passwords(
             host.run_in_password_thread,
             config.bcrypt_cost,
@@ -379,6 +382,7 @@ class MemberAssembly:
             writers=writers,
             db_snapshot_store=disk.db_snapshots,
             snapshotter=disk.snapshots,
+            run_snapshotter=self._run_snapshotter,
             replicated_state_hooks=ReplicatedStateHooks(
                 build_raft_snapshot=_raft_snapshot_of_transaction,
                 reload=disk.reload,
@@ -490,7 +494,7 @@ class MemberAssembly:
             clock=self._host.clock,
             snapshotter=disk.snapshots,
             wal=disk.wal,
-            run_in_worker=self._host.run_in_worker,
+            run_snapshotter=self._run_snapshotter,
             snapshot_source=source,
             on_fatal_error=self._failure_signal,
             policy=SnapshotPolicy(snapshot_interval, config.max_wals, config.max_snapshots),

@@ -98,6 +98,7 @@ class SnapshotCreationTests(SynchronousTestCase):
             writers=BackendWriters(cast(Any, FakeCommitter()), self.writer, self.writer),
             db_snapshot_store=cast(Any, FakeImages()),
             snapshotter=MemorySnapshotter(),
+            run_snapshotter=self.writer,
             replicated_state_hooks=ReplicatedStateHooks(
                 lambda view: Snapshot(5, 1, ConfState((1,))), FakeReplica().reload, lambda: 5
             ),
@@ -183,6 +184,7 @@ class FreeSpaceTests(SynchronousTestCase):
             writers=BackendWriters(unused, unused, unused),
             db_snapshot_store=DBSnapshotStore(self.files, "/snap", True, lambda image, snapshot: {}),
             snapshotter=MemorySnapshotter(),
+            run_snapshotter=unused,
             replicated_state_hooks=unused,
             create_replacement_store=self.fail,
             require_disk_space=lambda size, total: require_free_space(

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, DeferredSemaphore, execute
 
 from tests.simulation.members import MembershipScenario
 from tests.tiers import LONG
@@ -29,6 +29,7 @@ from twistedetcd.server.storage import store_copy
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap import builder
 from twistedetcd.snap.install import install
+from twistedetcd.startup import assembly
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.peers import SimulatedTransport
@@ -346,8 +347,8 @@ class SnapshotInstallTests(SnapshotScenario):
         snapshots = self.assembly(away).member.snapshots
         assert snapshots is not None
         before = snapshots.snapshot_index
-        run, held = snapshots._run_in_worker, Deferred[None]()
-        self.patch(snapshots, "_run_in_worker", lambda work: held.addCallback(lambda _: run(work)))
+        run, held = snapshots._run_snapshotter, Deferred[None]()
+        self.patch(snapshots, "_run_snapshotter", lambda work: held.addCallback(lambda _: run(work)))
         self.write_keys(25)
         self.wait_until(lambda: self.caught_up(away))
         self.isolate(away)
@@ -363,6 +364,37 @@ class SnapshotInstallTests(SnapshotScenario):
         self.wait_until(lambda: self.caught_up(away))
         self.assertEqual(1, self.installed)
         self.assertEqual(1, len(self.kv_hashes()))
+
+    def save_a_local_and_a_received_snapshot_at_once(self) -> None:
+        away = self.followers[-1]
+        member, held = self.assembly(away).member, Deferred[None]()
+        run, save_received = member.snapshots._run_snapshotter, member.snapshot_transfer.save_raft_snapshot
+        before = member.snapshots.snapshot_index
+
+        def save_both(snapshot: Snapshot) -> Deferred[None]:
+            held.callback(None)
+            return save_received(snapshot)
+
+        self.patch(member.snapshots, "_run_snapshotter", lambda work: held.addCallback(lambda _: run(work)))
+        self.patch(member.snapshot_transfer, "save_raft_snapshot", save_both)
+        self.write_keys(25)
+        self.wait_until(lambda: self.caught_up(away))
+        self.fall_behind(prefix=b"x")
+        self.patch(member.snapshots, "_run_snapshotter", run)
+        self.heal()
+        self.wait_until(lambda: self.caught_up(away) and member.snapshots.snapshot_index > before)
+        self.assertEqual(1, self.installed)
+
+    def test_local_and_received_snapshots_are_saved_one_at_a_time(self) -> None:
+        self.save_a_local_and_a_received_snapshot_at_once()
+        self.assertEqual([], self.world.problems)
+
+    def test_simulation_reports_snapshots_that_are_saved_at_once(self) -> None:
+        self.patch(assembly, "DeferredLock", lambda: DeferredSemaphore(2))
+        self.tearDown()
+        self.setUp()
+        self.save_a_local_and_a_received_snapshot_at_once()
+        self.assertIn("called its snapshotter during another call", str(self.world.problems.pop()))
 
     def test_second_snapshot_waits_while_the_first_is_made_durable(self) -> None:
         away = self.fall_behind()

@@ -34,6 +34,7 @@ from twistedetcd.interfaces import (
     IImageSink,
     IReadTransaction,
     ISnapshotter,
+    RunInThread,
     Work,
 )
 from twistedetcd.raft.types import Message, Snapshot
@@ -119,6 +120,7 @@ class SnapshotTransfer:
     Creates, receives and installs a member's database snapshots.
 
     Args:
+        run_snapshotter: Runs the snapshotter's calls one at a time, with those for periodic snapshots.
         require_disk_space: Given the bytes still to be written and the snapshot's size, raises
             ``MemberError`` unless they fit in the store's directory.
 
@@ -139,6 +141,7 @@ class SnapshotTransfer:
         writers: BackendWriters,
         db_snapshot_store: DBSnapshotStore,
         snapshotter: ISnapshotter,
+        run_snapshotter: RunInThread,
         replicated_state_hooks: ReplicatedStateHooks,
         create_replacement_store: Callable[[], ReplacementStore],
         require_disk_space: Callable[[int, int], None],
@@ -148,6 +151,7 @@ class SnapshotTransfer:
         self._create_replacement_store = create_replacement_store
         self._db_snapshot_store = db_snapshot_store
         self._snapshotter = ISnapshotter(snapshotter)
+        self._run_snapshotter = run_snapshotter
         self._scheduler = Scheduler(clock)
         self._replicated_state_hooks = replicated_state_hooks
         self._clock = clock
@@ -383,7 +387,7 @@ class SnapshotTransfer:
     def save_raft_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received raft snapshot. A restart uses it only once the WAL records it."""
         self._accepted_stores[snapshot.index] = self._received_stores.pop(snapshot.index)
-        return self._run_in_worker(lambda: self._snapshotter.save(snapshot))
+        return self._run_snapshotter(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """

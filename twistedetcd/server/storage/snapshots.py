@@ -77,6 +77,7 @@ class RaftSnapshotManager:
     Takes raft snapshots and purges old files, one operation at a time.
 
     Args:
+        run_snapshotter: Runs the snapshotter's calls one at a time, with those for received snapshots.
         on_fatal_error: Called when a snapshot fails; the member must stop.
         snapshot_index: Index of the newest snapshot recorded in the WAL, or 0.
     """
@@ -88,7 +89,7 @@ class RaftSnapshotManager:
         clock: IReactorTime,
         snapshotter: ISnapshotter,
         wal: IWAL,
-        run_in_worker: RunInThread,
+        run_snapshotter: RunInThread,
         snapshot_source: SnapshotSource,
         on_fatal_error: Callable[[Failure], None],
         policy: SnapshotPolicy,
@@ -97,7 +98,7 @@ class RaftSnapshotManager:
         self._clock = clock
         self._snapshotter = ISnapshotter(snapshotter)
         self._wal = wal
-        self._run_in_worker = run_in_worker
+        self._run_snapshotter = run_snapshotter
         self._snapshot_source = snapshot_source
         self._on_fatal_error = on_fatal_error
         self._entries_per_snapshot, self._wal_segments_max, self._snapshot_files_max = policy
@@ -149,7 +150,7 @@ class RaftSnapshotManager:
         await self._snapshot_source.commit_backend()
         if not self._is_stopped:
             began = self._clock.seconds()
-            await self._run_in_worker(lambda: self._snapshotter.save(snapshot))
+            await self._run_snapshotter(lambda: self._snapshotter.save(snapshot))
             self.save_duration_histogram.add(self._clock.seconds() - began)
         if not self._is_stopped:
             await self._snapshot_source.record_snapshot_in_wal(snapshot)
@@ -177,7 +178,7 @@ class RaftSnapshotManager:
         if not self._is_stopped:
             self._snapshot_source.purge_db_snapshots()
             segments = await self._wal.purge(self._wal_segments_max)
-            snapshots = await self._run_in_worker(
+            snapshots = await self._run_snapshotter(
                 lambda: self._snapshotter.purge(self._snapshot_files_max, self.snapshot_index)
             )
             if segments or snapshots:

@@ -38,6 +38,7 @@ class StoreMonitor:
     - A flush ends, and succeeds only once the earlier writes are committed.
     - A defragmented store equals the old one, and no store is closed under a reader.
     - A database snapshot has every entry that was applied before it was requested.
+    - No two calls of the snapshotter overlap, as `ISnapshotter` promises.
     - When a stop has ended, no commit or defragmentation is in progress, and none begins.
     """
 
@@ -51,12 +52,15 @@ class StoreMonitor:
         self._installation_count = 0
         self._waiting_flush_count = 0
         self._has_stopped = False
+        self._snapshotter_busy_until = 0.0
         self._previous_store = self._backend.target
         intercept(member.pending, "seal", self._seal)
         intercept(member.committer, "flush", self._flush)
         intercept(member.committer, "require_paused", self._require_paused)
         intercept(self._backend, "replace", self._replace)
         intercept(member.snapshot_transfer, "create_db_snapshot", self._create_db_snapshot)
+        intercept(process.assembly.disk.snapshots, "save", self._call_snapshotter)
+        intercept(process.assembly.disk.snapshots, "purge", self._call_snapshotter)
         intercept(member, "stop", self._stop)
         member.defragmentation.on_switched.append(self._compare_stores)
         member.snapshot_transfer.on_snapshot_loaded.insert(0, self._count_installation)
@@ -131,6 +135,15 @@ class StoreMonitor:
             return created
 
         return create(*arguments, **options).addCallback(check)
+
+    def _call_snapshotter(self, call: Callable[..., Any], *arguments: Any) -> Any:
+        now, files = self._process.clock.seconds(), self._process.machine.files
+        if now < self._snapshotter_busy_until:
+            self._report("called its snapshotter during another call")
+        latency_before = files.total_latency_seconds
+        result = call(*arguments)
+        self._snapshotter_busy_until = now + files.total_latency_seconds - latency_before
+        return result
 
     def _stop(self, stop: Callable[[], Deferred[None]]) -> Deferred[None]:
         return stop().addBoth(self._on_stopped)
