@@ -108,9 +108,11 @@ class HeldWAL(MemoryWAL):
     """
     A WAL whose fsyncs the test completes one at a time, while ``holding``.
 
-    A held save is not in ``entries`` yet, so a crash would lose it. As `IWAL` specifies, a change of only the
-    commit index does not wait for an fsync.
+    A held save is not in ``entries`` yet, so a crash would lose it. A change of only the commit index
+    needs no fsync, so it is held only with ``holds_commit_index``.
     """
+
+    holds_commit_index = False
 
     def __init__(self, holding: bool = False) -> None:
         super().__init__()
@@ -131,7 +133,7 @@ class HeldWAL(MemoryWAL):
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
         assert not self.held, "one writer: the last save has not fired"
         must_sync = bool(entries) or (state is not None and state[:2] != self.hard_state[:2])
-        if not self.holding or not must_sync:
+        if not self.holding or not (must_sync or self.holds_commit_index):
             return super().save(state, entries)
         saved: Deferred[None] = Deferred()
         self.held.append((state, tuple(entries), saved))

@@ -108,6 +108,26 @@ class CommitNoticeTests(SynchronousTestCase):
         self.wal.release()
         self.assertEqual(1, self.events.count("applied"))
 
+    def hold_a_save_of_only_the_commit_index(self) -> None:
+        self.put()
+        self.wal.holding = self.wal.holds_commit_index = True
+        self.receive(MessageType.APP_RESP, index=3)
+        self.assertEqual([(3, ())], [(state.commit, entries) for state, entries, _ in self.wal.held])
+        self.assertEqual(3, self.node.applied_index)
+
+    def test_next_save_waits_for_a_save_of_only_the_commit_index(self) -> None:
+        self.hold_a_save_of_only_the_commit_index()
+        self.put()
+        self.wal.release_all()
+        self.assertEqual(4, self.wal.entries[-1].index)
+
+    def test_stop_waits_for_a_save_of_only_the_commit_index(self) -> None:
+        self.hold_a_save_of_only_the_commit_index()
+        stopped = self.node.stop()
+        self.assertNoResult(stopped)
+        self.wal.release()
+        self.successResultOf(stopped)
+
     def test_follower_applies_an_entry_only_after_saving_it(self) -> None:
         self.wal.holding = True
         term = self.raft.term + 1
