@@ -23,6 +23,7 @@ from tests.interop.releases import (
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
     TENTH_RELEASE,
+    TWELFTH_RELEASE,
     unpack_release,
 )
 from tests.interop.replication.test_auto_operations import AutoCase
@@ -81,6 +82,9 @@ class SingleMemberTests(SynchronousTestCase):
 
     def test_encrypted_backup_of_0_10_0_is_restored(self):
         self.assert_encrypted_backup_is_restored(ELEVENTH_RELEASE)
+
+    def test_encrypted_backup_of_0_11_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(TWELFTH_RELEASE)
 
     def assert_encrypted_backup_is_restored(self, release):
         target = Path(self.mktemp()).absolute()

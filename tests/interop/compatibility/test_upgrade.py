@@ -23,6 +23,7 @@ from tests.interop.releases import (
     SIXTH_RELEASE,
     TENTH_RELEASE,
     THIRD_RELEASE,
+    TWELFTH_RELEASE,
     unpack_release,
 )
 from tests.interop.servers import call, free_ports, wait_until
@@ -293,6 +294,7 @@ class NinthReleaseTests(RollbackMixin, UpgradeCase):
     release = NINTH_RELEASE
 
 
+@if_long
 class TenthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.9.0."""
 
@@ -303,3 +305,9 @@ class EleventhReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.10.0."""
 
     release = ELEVENTH_RELEASE
+
+
+class TwelfthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.11.0."""
+
+    release = TWELFTH_RELEASE
