@@ -225,16 +225,17 @@ class SimulatedFiles:
 
     # Faults.
 
-    def crashed(self, chance: float | None = None) -> SimulatedFiles:
+    def crashed(self, chance: float | None = None, random: Random | None = None) -> SimulatedFiles:
         """
         Return a new disk with the state after a crash now.  This disk is unchanged.
 
         Args:
             chance: Probability that each unsynced sector or directory change survives.  Random by default,
                 with a bias towards 0 and 1.
+            random: Decides what survives, and serves the new disk.  By default, this disk's own source.
         """
-        survivor = SimulatedFiles(self._random, self.capacity_bytes)
-        survivor._root_directory = self._root_directory.crashed(self.random_survival_predicate(chance))
+        survivor = SimulatedFiles(random or self._random, self.capacity_bytes)
+        survivor._root_directory = self._root_directory.crashed(survivor.random_survival_predicate(chance))
         return survivor
 
     def mount(self, other: SimulatedFiles) -> None:
