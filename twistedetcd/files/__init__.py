@@ -7,5 +7,7 @@ packages use; `twistedetcd.testing.simulated_files` simulates crashes.  ``probe.
 ``--fsync-in=auto``.  ``space.py`` checks free space before the store is copied.  ``identity.py``,
 ``history.py`` and ``damage.py`` read and write the small records beside a member's data.
 
+``paths.py`` replaces `os.path.exists` and its relatives, which take an I/O error for a missing file.
+
 WAL durability depends on this package.  It never retries a failed fsync.
 """

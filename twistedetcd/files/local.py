@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from zope.interface import implementer
 
+from twistedetcd.files import paths
 from twistedetcd.interfaces import IFile, IFiles
 from twistedetcd.util.fsync import sync_data, sync_directory
 
@@ -120,7 +121,7 @@ class LocalFiles:
         return LocalFile(path, os.open(path, flags, FILE_MODE))
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(path)
+        return paths.exists(path)
 
     def list(self, directory: str) -> list[str]:
         try:
@@ -131,14 +132,14 @@ class LocalFiles:
     def make_directory(self, path: str) -> None:
         # os.makedirs() gives its mode to the last directory only, so the parents are made one by one.
         parent = os.path.dirname(os.path.abspath(path))
-        if not os.path.isdir(parent):
+        if not paths.is_directory(parent):
             self.make_directory(parent)
         try:
             os.mkdir(path, DIRECTORY_MODE)
         except FileExistsError:
-            if os.path.islink(path) and not os.path.exists(path):
+            if paths.is_link(path) and not paths.exists(path):
                 raise FileNotFoundError(errno.ENOENT, "Dangling symbolic link", path) from None
-            if not os.path.isdir(path):
+            if not paths.is_directory(path):
                 raise
 
     def rename(self, source: str, target: str) -> None:
@@ -162,7 +163,7 @@ class LocalFiles:
     def free_space(self, directory: str) -> int | None:
         """Return the bytes available in a directory, which need not exist yet, or `None` if unknown."""
         path = os.path.realpath(directory)
-        while not os.path.exists(path):
+        while not paths.exists(path):
             path = os.path.dirname(path)
         usage = shutil.disk_usage(path)
         return usage.free if usage.total else None  # ramfs and some FUSE file systems report only zeros

@@ -94,7 +94,7 @@ class DeletionCheck:
         return {name for name in names if not name.endswith(".tmp")}
 
     def _exists(self, path: str) -> bool:
-        # `exists` is also false after an error, which `list` raises.
+        # `exists` is also false if permission is denied, which `list` raises.
         parent, name = os.path.split(path)
         return self._files.exists(path) or name in self._files.list(parent)
 
