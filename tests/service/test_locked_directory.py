@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Callable
+from functools import partial
+from threading import Event
 from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
@@ -17,12 +20,23 @@ from tests.service.support import (
     put,
     reactor,
 )
+from tests.service.test_reopening import AutoCase, until
+from tests.tiers import extended
 from twistedetcd.errors import (
     MemberError,
     StoppedError,
 )
+from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.service import EtcdService
 from twistedetcd.startup import member_start
+from twistedetcd.startup.lifecycle import State
+from twistedetcd.startup.services import ThreadPoolService
+from twistedetcd.startup.volume import DirectoryChangedError
+from twistedetcd.wal import segments
+from twistedetcd.wal.factory import SegmentsFactory
+
+HANG_SECONDS = 30
 
 
 class LockedDataDirectoryTests(ServiceCase):
@@ -100,3 +114,95 @@ class LockedDataDirectoryTests(ServiceCase):
         yield first.stopService()
         yield self.assertFailure(second.ready, MemberError)
         self.assertRegex(failures[0].getErrorMessage(), "snap holds a store, but .*wal holds no WAL")
+
+
+class SlowThreadTests(AutoCase):
+    """A member keeps its directory locked until its threads have finished, because they change files."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.may_finish = Event()
+        self.addCleanup(self.may_finish.set)
+        self.locked_at_job_ends: list[bool] = []
+
+    def is_locked(self, etcd: EtcdService) -> bool:
+        try:
+            SegmentsFactory().check_free(LocalFiles(), self.data_of(etcd).wal)
+        except MemberError:
+            return True
+        return False
+
+    def slow_job(self, etcd: EtcdService) -> None:
+        self.may_finish.wait(HANG_SECONDS)
+        self.locked_at_job_ends.append(self.is_locked(etcd))
+
+    def pool(self, etcd: EtcdService, name: str) -> ThreadPoolService:
+        return etcd._slot.resources.services.getServiceNamed(name)
+
+    async def finish_job_after_close_began(self, etcd: EtcdService) -> None:
+        """Only the reactor lets the job end, so a wait that blocks the reactor fails the test."""
+        await until(lambda: etcd._slot.opened is None)
+        self.assertEqual([], self.locked_at_job_ends)
+        self.may_finish.set()
+
+    async def test_stop_holds_the_lock_for_a_job_and_its_successor_without_blocking_the_reactor(self) -> None:
+        etcd = await self.started()
+        job = partial(self.slow_job, etcd)
+        writer = self.pool(etcd, "writer")
+        self.pool(etcd, "worker").run(job).addCallback(lambda _: writer.run(job))
+        stopped = etcd.stopService()
+        await self.finish_job_after_close_began(etcd)
+        await stopped
+        self.assertEqual([True, True], self.locked_at_job_ends)
+        self.assertFalse(self.is_locked(etcd))
+
+    async def test_stop_during_the_start_holds_the_lock_for_a_job(self) -> None:
+        etcd = self.build()
+        etcd.startService()
+        self.assertIs(State.STARTING, etcd._lifecycle.state)
+        self.pool(etcd, "worker").run(partial(self.slow_job, etcd))
+        stopped = etcd.stopService()
+        await self.finish_job_after_close_began(etcd)
+        await stopped
+        self.assertEqual([True], self.locked_at_job_ends)
+
+    @extended
+    async def test_member_that_reopens_holds_the_lock_for_a_job(self) -> None:
+        [etcd] = await self.start_seeds(1)
+        self.pool(etcd, "worker").run(partial(self.slow_job, etcd))
+        etcd.member.failed(Failure(DirectoryChangedError("the directory has changed")))
+        await self.finish_job_after_close_began(etcd)
+        await etcd.ready
+        self.assertEqual([True], self.locked_at_job_ends)
+
+    def test_failed_start_holds_the_lock_for_a_job_and_then_releases_it(self) -> None:
+        etcd = self.build()
+
+        def fail_with_a_job_running(step: str) -> None:
+            worker = self.pool(etcd, "worker")
+            worker.run(partial(self.slow_job, etcd))
+            join = worker.join
+            self.patch(worker, "join", lambda: (self.may_finish.set(), join()))
+            raise MemberError("the start fails")
+
+        etcd.on_waiting = fail_with_a_job_running
+        self.assertRaises(MemberError, etcd.startService)
+        self.assertEqual([True], self.locked_at_job_ends)
+        self.assert_nothing_left()
+
+    async def test_stop_interrupts_the_preallocation_of_a_segment(self) -> None:
+        interrupted = []
+
+        def write_zeros(file: Any, start: int, end: int, is_stopped: Callable[[], bool]) -> None:
+            self.may_finish.wait(HANG_SECONDS)
+            interrupted.append(is_stopped())
+
+        etcd = self.build()
+        # The start has created the WAL, and its first write begins the preallocation.
+        etcd.on_waiting = lambda step: self.patch(segments, "write_zeros", write_zeros)
+        etcd.startService()
+        await etcd.ready
+        stopped = etcd.stopService()
+        await self.finish_job_after_close_began(etcd)
+        await stopped
+        self.assertEqual({True}, set(interrupted))

@@ -91,6 +91,7 @@ from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.work import run_to_completion
+from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wire import Metadata
 
 ReceivedStoreFinder = Callable[[StoreDirectory, int], staged_store.ReplacementStore | None]
@@ -207,6 +208,11 @@ class MemberDisk:
         This may replace `wal`, so call it before anything else uses that.
         """
         return self._wal.read_earlier_entries(first_index, bytes_max, self.consistent_index.index)
+
+    def stop_preallocating(self) -> None:
+        """Interrupt the preparation of a WAL segment, so that a stopped member need not wait for its end."""
+        if isinstance(wal := self.wal, SegmentedWAL):
+            wal._segment_preallocator.close()
 
     def require_snapshot_space(self, missing_bytes: int, snapshot_bytes: int) -> None:
         """Raise `MemberError` unless the rest of a snapshot fits, if necessary in place of damaged data."""

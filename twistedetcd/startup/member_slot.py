@@ -96,7 +96,7 @@ class MemberSlot:
         try:
             return self._open(joined)
         except BaseException as error:
-            self.close_resources()
+            self._take_resources().close()  # This blocks, because the caller may try again at once.
             if isinstance(error, MemberError) and is_data_locked_error(error):
                 return error
             if is_system_error(error):
@@ -135,8 +135,11 @@ class MemberSlot:
             return transport
         return ClockConvertingTransport(transport, self.application_reactor.seconds, self.reactor.seconds)
 
-    def close_resources(self) -> Any:
-        """Close whatever the member has opened, and return a Deferred of that."""
+    def close_resources(self) -> Deferred[Any]:
+        """Close whatever the member has opened, once its threads have finished their jobs."""
+        return self._take_resources().close_when_idle()
+
+    def _take_resources(self) -> Resources:
         self.opened = None
         resources, self.resources = self.resources, Resources()
-        return resources.close()
+        return resources

@@ -13,7 +13,7 @@ from typing import Any
 
 from prometheus_client.registry import Collector
 from twisted.application.service import MultiService
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 
@@ -79,9 +79,13 @@ class Resources:
     """
     What a member has opened so far, even if opening it then failed.
 
+    The closers release the directory's locks, so none is called while a thread still has a job.  A late
+    job would change the files of the next member that opens the directory, such as its new WAL segment.
+
     Attributes:
         closers: Cleanup functions, in the order of opening.
         services: Listeners, thread pools and tracing.
+        pools: The thread pools among ``services``, except that of tracing, which waits for the network.
     """
 
     _log = Logger()
@@ -89,10 +93,26 @@ class Resources:
     def __init__(self) -> None:
         self.closers: list[Callable[[], object]] = []
         self.services = MultiService()
+        self.pools: list[ThreadPoolService] = []
+
+    def close_when_idle(self) -> Deferred[Any]:
+        """Like `close`, but the reactor runs while the threads finish.  Cancelling makes the wait block."""
+        return Deferred.fromCoroutine(self._wait_for_jobs()).addBoth(lambda _: self.close())
+
+    async def _wait_for_jobs(self) -> None:
+        # A job's callback may submit another job, to any pool.
+        while busy_pools := [pool for pool in self.pools if pool.in_flight]:
+            await busy_pools[0].when_job_ends()
 
     def close(self) -> Any:
-        """Close resources in reverse order of opening, then stop the services; return a Deferred of that."""
+        """
+        Close resources in reverse order of opening, then stop the services; return a Deferred of that.
+
+        This blocks until the threads have finished their jobs.
+        """
         while self.closers:
+            for pool in self.pools:  # Before each closer, because the previous one may have submitted a job.
+                pool.join()
             try:
                 self.closers.pop()()
             except (OSError, MemberError) as error:
@@ -133,7 +153,10 @@ class OpenMember:
             finally:
                 await close_clients()
         finally:
-            await self.assembly.stop()
+            try:
+                await self.assembly.stop()
+            finally:
+                self.assembly.disk.stop_preallocating()
 
 
 class MemberOpener:
@@ -307,6 +330,7 @@ class MemberOpener:
     def _add_thread_pool(self, name: str, threads: int) -> ThreadPoolService:
         pool = ThreadPoolService(self._owner.reactor, name, threads)
         pool.setServiceParent(self._resources.services)
+        self._resources.pools.append(pool)
         return pool
 
 

@@ -30,6 +30,7 @@ class ThreadPoolService(Service):
         self._job_queue: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._threads: list[Thread] = []
         self._threads_max = threads
+        self._job_end_waiters: list[Deferred[None]] = []
 
     def startService(self) -> None:
         super().startService()
@@ -38,10 +39,20 @@ class ThreadPoolService(Service):
     def stopService(self) -> Any:
         """Block until the queued jobs have run."""
         super().stopService()
+        self.join()
+
+    def join(self) -> None:
+        """Block until the queued jobs have run.  A running pool starts new threads for later jobs."""
         for _ in self._threads:
             self._job_queue.put(None)
         while self._threads:
             self._threads.pop().join()
+
+    def when_job_ends(self) -> Deferred[None]:
+        """Return a Deferred that fires once the callbacks of the next job to end have run."""
+        waiter: Deferred[None] = Deferred()
+        self._job_end_waiters.append(waiter)
+        return waiter
 
     def run(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` in a thread and return its result."""
@@ -72,6 +83,10 @@ class ThreadPoolService(Service):
             done.errback(result)
         else:
             done.callback(result)
+        if self._job_end_waiters:
+            waiters, self._job_end_waiters = self._job_end_waiters, []
+            for waiter in waiters:
+                waiter.callback(None)
 
 
 class TracingService(ThreadPoolService):
