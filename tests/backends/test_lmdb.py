@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import resource
 import subprocess
@@ -224,6 +225,10 @@ class ReadersTests(SynchronousTestCase):
         with mock.patch.object(os.path, "getsize", side_effect=OSError(5, "Input/output error")):
             self.assertRaises(BackendError, LMDBBackend, self.directory)
         self.backend = LMDBBackend(self.directory)
+
+    def test_failed_stat_is_not_taken_for_a_file_of_another_format(self) -> None:
+        with mock.patch("os.stat", side_effect=OSError(errno.EIO, "Input/output error")):
+            self.assertRaises(OSError, is_lmdb_file, self.backend.path)
 
 
 class FullDiskTests(SynchronousTestCase):

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -46,6 +49,18 @@ class ImageTests(SynchronousTestCase):
         ):
             self.mounts.write_text(f"/dev/sda {mount} ext4 rw 0 0\n")
             self.assertEqual(str(expected), self.configure().data_dir)
+
+    def test_volume_that_cannot_be_inspected_is_not_taken_for_absent(self) -> None:
+        self.add_data(self.bitnami)
+        stat = os.stat
+
+        def fail_for_the_volume(path: Any, **options: Any) -> os.stat_result:
+            if path == self.bitnami:
+                raise OSError(errno.EIO, "Input/output error")
+            return stat(path, **options)
+
+        with mock.patch("os.stat", fail_for_the_volume):
+            self.assertRaises(OSError, self.configure)
 
     def test_directory_that_is_named_or_holds_data_comes_before_the_volume(self) -> None:
         self.add_data(self.bitnami)

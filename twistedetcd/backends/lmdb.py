@@ -31,6 +31,7 @@ from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.backends.prefetch import IPrefetchingReadTransaction
 from twistedetcd.errors import BackendError
+from twistedetcd.files import paths
 from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import (
     Batch,
@@ -75,7 +76,7 @@ def has_lmdb_magic(path: str) -> bool:
 
 def is_lmdb_file(path: str) -> bool:
     """Return whether a path names an LMDB data file, judging by its content."""
-    if not os.path.isfile(path):
+    if not paths.is_file(path):
         return False
     with open(path, "rb") as file:
         return file.read(_LMDB_MAGIC_OFFSET + len(_LMDB_MAGIC))[_LMDB_MAGIC_OFFSET:] == _LMDB_MAGIC

@@ -17,6 +17,7 @@ from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.config.root_password import parse_root_password
 from twistedetcd.config.settings import env_var_name
 from twistedetcd.errors import ConfigError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data.nearby_data import may_hold_data, with_default_data_directory
@@ -124,7 +125,7 @@ def _bootstraps_empty_cluster(config: Config) -> bool:
 
 def _refuse_ignored_settings(config: Config, environment: Mapping[str, str]) -> None:
     """Refuse settings that only Bitnami's scripts read: without them, a member might serve without TLS."""
-    if not config.config_file and os.path.isfile(BITNAMI_CONFIG_FILE):
+    if not config.config_file and paths.is_file(BITNAMI_CONFIG_FILE):
         raise ConfigError(
             f"unlike Bitnami's image, this one does not read {BITNAMI_CONFIG_FILE} by itself: "
             f"set ETCD_CONFIG_FILE={BITNAMI_CONFIG_FILE}, or remove the file"
@@ -154,7 +155,7 @@ def _refuse_ignored_data(config: Config, environment: Mapping[str, str]) -> None
     """Refuse to start empty because of ``ETCD_DATA_DIR``, which Bitnami's image overrides."""
     if not environment.get("ETCD_DATA_DIR") or config.config_file or _holds_data(config.data_dir):
         return
-    if os.path.isdir(BITNAMI_DATA) and _holds_data(str(BITNAMI_DATA)):
+    if paths.is_directory(BITNAMI_DATA) and _holds_data(str(BITNAMI_DATA)):
         raise ConfigError(
             f"ETCD_DATA_DIR names an empty directory, but {BITNAMI_DATA} holds a member's data, because "
             "Bitnami's image ignores that variable: unset it to use that data, or move the data away to "
@@ -174,7 +175,7 @@ def _holds_data(data_dir: str) -> bool:
 
 
 def _is_bitnami_volume_mounted() -> bool:
-    if os.path.isdir(BITNAMI_DATA):
+    if paths.is_directory(BITNAMI_DATA):
         return True
     # A parent that only leads to another mount is part of the container, and is deleted with it.
     mounts = _MOUNTS.read_bytes().splitlines() if _MOUNTS.exists() else []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from twisted.internet.defer import execute
 from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_target
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_backup_location
+from twistedetcd.files import paths
 from twistedetcd.interfaces import IBackend, LogOptions, RunInThread
 from twistedetcd.member_data.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
@@ -53,7 +53,7 @@ def open_restore_environment(config: Config, reactor: Any) -> RestoreEnvironment
     bucket, path = parse_backup_location(config.backup_to, "--backup-to")
 
     def require_directory() -> None:
-        if not bucket and not os.path.isdir(path):
+        if not bucket and not paths.is_directory(path):
             reason = "the directory does not exist; mount its volume, or for a new cluster, create it"
             raise FileNotFoundError(errno.ENOENT, reason, path)
 
