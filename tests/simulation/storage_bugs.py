@@ -6,9 +6,11 @@ import textwrap
 from unittest.mock import patch
 
 from tests.simulation.detection import until_detected, until_faults_end
+from twistedetcd.mvcc.store import Store
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.committer import Committer, CommitterState
 from twistedetcd.server.storage.defragmentation import Defragmentation
+from twistedetcd.server.storage.snapshots import RaftSnapshotManager
 from twistedetcd.server.storage.store_copy import StoreCopy
 from twistedetcd.testing.simulation.dense.scenario import DenseSimulation
 
@@ -83,6 +85,21 @@ def stop_without_waiting_for_a_defragmentation():
     )
 
 
+def record_a_compaction_only_when_it_has_finished():
+    """The end of the compaction repairs the store, so only a restart during it would notice."""
+    return edit_method(Store, "compact", "self._write_buffer.put(", "(")
+
+
+def release_the_wal_up_to_the_applied_index():
+    """A purge then deletes the snapshot's record, and the next snapshot repairs the WAL."""
+    return edit_method(
+        RaftSnapshotManager,
+        "_take_snapshot",
+        "release_to(snapshot.index)",
+        "release_to(self._snapshot_source.get_applied_index())",
+    )
+
+
 STORAGE_BUGS = {
     "pause-during-commit": conclude_the_pause_from_a_flush,
     "callbacks-during-switch": notify_aborted_work_before_the_new_state_is_active,
@@ -90,6 +107,8 @@ STORAGE_BUGS = {
     "incomplete-copy": forget_writes_behind_the_cursor_in_its_bucket,
     "obsolete-copy": switch_to_the_copy_of_a_store_that_a_snapshot_has_replaced,
     "early-stop": stop_without_waiting_for_a_defragmentation,
+    "unrecorded-compaction": record_a_compaction_only_when_it_has_finished,
+    "early-release": release_the_wal_up_to_the_applied_index,
 }
 
 

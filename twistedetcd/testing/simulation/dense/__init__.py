@@ -3,5 +3,5 @@ Seeds in which the jobs that are normally hours apart run all the time, on slow 
 
 ``scenario`` adds these to an ordinary seed: requests for maintenance (``maintenance``), an application that
 calls again from each reply (``application``), and faults that begin with a job (``interruptions``).
-``overlaps`` counts which jobs have met.
+``overlaps`` counts which jobs have met, and ``rehearsals`` checks that each member could restart at any time.
 """

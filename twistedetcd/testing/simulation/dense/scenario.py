@@ -13,14 +13,16 @@ from unittest.mock import patch
 from twistedetcd.apply import store as store_applier
 from twistedetcd.mvcc import hash, scan
 from twistedetcd.server.space import space_manager, usage
-from twistedetcd.server.storage import store_copy
+from twistedetcd.server.storage import snapshots, store_copy
 from twistedetcd.testing import images
 from twistedetcd.testing.checks import Violation
+from twistedetcd.testing.simulation import process as simulated_process
 from twistedetcd.testing.simulation.administrator import ROOT_USER
 from twistedetcd.testing.simulation.dense.application import EmbeddedApplication
 from twistedetcd.testing.simulation.dense.interruptions import Interruptions
 from twistedetcd.testing.simulation.dense.maintenance import MaintenanceClient
 from twistedetcd.testing.simulation.dense.overlaps import JobPair, OverlapCounter
+from twistedetcd.testing.simulation.dense.rehearsals import RestartRehearser, StateSummary
 from twistedetcd.testing.simulation.flags import FlagChoices, choose_flags
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS
 from twistedetcd.testing.simulation.pages import PageLayout
@@ -39,7 +41,9 @@ DENSE_FLAG_CHOICES: FlagChoices = {
     "quota-backend-bytes": (str(QUOTA_BYTES),),
     "quota-auto-compact": ("1s",),
     "checksum-verify-interval": ("2s",),
+    "snapshot-count": ("20", "20", "60"),
     "snapshot-catchup-entries": ("1", "5"),
+    "max-wals": ("1", "1", "2"),  # Spare segments would hide a purge that comes too early.
     # A defragmentation and a measurement wait for compactions, so those must keep up.
     "compaction-sleep-interval": ("1ms", "10ms"),
     "compaction-batch-limit": ("20", "1000"),
@@ -70,6 +74,9 @@ DENSE_CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
     (scan, "SLICE_KEYS"): (3, 1000),
     (hash, "SLICE_KEYS"): (20, 1000),
     (store_applier, "SLICE_KEYS"): (2, 1000),
+    # A seed writes little, and for less time than usually passes between two purges.
+    (snapshots, "PURGE_INTERVAL_SECONDS"): (0.3,),
+    (simulated_process, "WAL_SEGMENT_BYTES"): (2048, 8192),
 }
 
 
@@ -95,6 +102,7 @@ class DenseSimulation(Simulation):
         self._interruptions = Interruptions(self.cluster, kinds)
         self._applications: list[EmbeddedApplication] = []
         self._overlaps = Counter[JobPair]()
+        self._states_by_index: dict[int, StateSummary] = {}
         self._is_dense = False
         self.world.on_ready.append(self._make_dense)
 
@@ -108,6 +116,7 @@ class DenseSimulation(Simulation):
     def _prepare_process(self, process: MemberProcess) -> None:
         super()._prepare_process(process)
         OverlapCounter(process, self._overlaps, partial(self._interruptions.on_job_began, process))
+        RestartRehearser(process, self._states_by_index, self._counts)
 
     def _make_dense(self, process: MemberProcess) -> None:
         if self._is_dense:
