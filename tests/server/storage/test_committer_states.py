@@ -12,6 +12,7 @@ from tests.state_table import read_state_table
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, MemberError, StoppedError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
+from twistedetcd.schema import META
 from twistedetcd.server.storage import committer as module
 from twistedetcd.server.storage.committer import BackendActivity, BatchLimits, Committer, CommitterState
 
@@ -71,6 +72,7 @@ class TableTests(HeldWriterCase):
     def check_cell(self, state, event, cell):
         self.enter(state)
         if cell == "never":
+            self.assertIn(event, ("committed", "error"), "a caller can cause any other event at any time")
             self.assertEqual([], self.writer.held)
             return
         call = self.cause(event)
@@ -105,6 +107,61 @@ def _add_cell_test(state, event, cell):
 
 for (_state, _event), _cell in TABLE.items():
     _add_cell_test(_state, _event, _cell)
+
+
+class RequestedPauseTests(HeldWriterCase):
+    """The state outside the table."""
+
+    def test_commit_that_lacks_earlier_writes_is_followed_by_the_one_that_pauses(self):
+        self.write_and_flush(b"a")
+        self.put(b"b")
+        paused = self.committer.flush_and_pause()
+        self.failureResultOf(self.committer.flush_and_pause(), MemberError)
+        self.writer.release()
+        self.assertIs(PAUSING, self.committer.state)
+        self.assertNoResult(paused)
+
+    def test_pause_inside_a_transaction_waits_until_the_batch_can_be_sealed(self):
+        self.committer.start()
+        self.put(b"a")
+        self.pending.is_sealable = False
+        paused = self.committer.flush_and_pause()
+        self.assertIs(IDLE, self.committer.state)
+        self.failureResultOf(self.committer.flush_and_pause(), MemberError)
+        self.pending.is_sealable = True
+        self.clock.advance(0.1)
+        self.writer.release()
+        self.successResultOf(paused)
+
+
+class EndingTests(HeldWriterCase):
+    """What the table's cells do not show about the end of a commit, a pause and the committer."""
+
+    def test_failed_commit_is_reported_before_any_waiter_fails(self):
+        in_flight = self.write_and_flush(b"a")
+        queued = self.write_and_flush(b"b")
+        paused = self.committer.flush_and_pause()
+        for waiter in (in_flight, queued, paused):
+            waiter.addErrback(self.failures.append)
+        self.backend.error = BackendError("no space")
+        self.writer.release()
+        errors = [failure.type for failure in self.failures]
+        self.assertEqual([BackendError, StoppedError, StoppedError, StoppedError], errors)
+
+    def test_resume_ends_the_flushes_of_writes_that_a_snapshot_has_discarded(self):
+        self.successResultOf(self.committer.flush_and_pause())
+        flushed = self.write_and_flush(b"discarded")
+        self.pending.replace_with(WriteBuffer(self.backend))
+        self.assertNoResult(flushed)
+        self.committer.resume()
+        self.successResultOf(flushed)
+        self.assertEqual([], self.writer.held)
+
+    def test_stop_commits_the_index_of_entries_that_wrote_nothing(self):
+        stopped = self.committer.stop()
+        self.release_all()
+        self.successResultOf(stopped)
+        self.assertEqual([[META]], [list(batch) for batch in self.backend.batches])
 
 
 class RequirePausedTests(HeldWriterCase):

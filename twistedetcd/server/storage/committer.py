@@ -27,6 +27,10 @@ ABORTING   stays      fails 5    fails 5   ABORTED   ABORTED   stays      stays 
 ABORTED    stays      fails 5    fails 5   never     never     stays      stays      ends 6
 ========== ========== ========== ========= ========= ========= ========== ========== ==========
 
+A requested pause is a state outside the table. While one waits, ``committed`` leads from ``COMMITTING`` to
+``PAUSING``, because the next commit begins at once. Inside a transaction, ``pause`` leaves the committer
+``IDLE`` until the batch can be sealed. In both cases, a second ``pause`` fails.
+
 1. It waits for the next commit, because the batch in flight lacks the writes since it was sealed. A batch is
    also not sealed inside a transaction, which can take many reactor turns.
 2. The pause begins when the writes that preceded the request are durable. Later ones stay in the open batch,
