@@ -194,9 +194,14 @@ class IBackend(Interface):
 
 
 class IBoundedBatches(Interface):
-    """Optional interface that limits the batch size, for a backend that commits large batches slowly."""
+    """
+    Optional interface that asks for small batches, for a backend that commits large ones slowly.
 
-    batch_operations_max = Attribute("Maximum keys per batch, unless a single raft entry writes more.")
+    The number is a target, not a limit, so `IBackend.write` must accept a batch of any size.  A batch has all
+    the writes that arrived while the previous one was being committed, and never only part of a raft entry.
+    """
+
+    batch_operations_max = Attribute("The number of buffered writes at which the member begins a commit.")
 
 
 class IBulkLoadable(Interface):
