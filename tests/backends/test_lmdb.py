@@ -7,6 +7,7 @@ import os
 import resource
 import subprocess
 import sys
+import weakref
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -219,6 +220,27 @@ class ReadersTests(SynchronousTestCase):
         self.assertRaises(BackendError, view.get, TEST_BUCKET_NAME, b"a")
         self.assertRaises(BackendError, view.get_many, TEST_BUCKET_NAME, [b"a"])
         self.assertRaises(BackendError, list, view.range(TEST_BUCKET_NAME, b"", None))
+
+    def test_closed_view_keeps_no_transaction_for_another_thread_to_free(self) -> None:
+        """py-lmdb 1 crashes if a transaction is freed while another thread closes the environment."""
+        self.backend.write({TEST_BUCKET_NAME: {b"b": b"2"}})
+        view = self.backend.read()
+        transaction = weakref.ref(view._read_transaction)
+        suspended_scan = view.range(TEST_BUCKET_NAME, b"", None)
+        next(suspended_scan)
+        view.close()
+        self.assertIsNone(transaction())
+        self.assertRaises(BackendError, next, suspended_scan)
+
+    def test_view_that_failed_to_renew_keeps_no_transaction(self) -> None:
+        view = self.backend.read()
+        transaction = weakref.ref(view._read_transaction)
+        with mock.patch.object(self.backend, "environment") as environment:
+            environment.begin.side_effect = lmdb.ReadersFullError("mdb_txn_begin")
+            self.assertRaises(BackendError, view.renew)
+        view.close()
+        self.assertIsNone(transaction())
+        self.assertRaises(BackendError, view.get, TEST_BUCKET_NAME, b"a")
 
     def test_os_error_at_open_raises_backend_error_and_releases_the_lock(self) -> None:
         self.backend.close()

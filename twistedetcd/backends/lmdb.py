@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property, partial
 from threading import Lock
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, NoReturn
 
 import lmdb
 from twisted.plugin import IPlugin
@@ -82,22 +82,37 @@ def is_lmdb_file(path: str) -> bool:
         return file.read(_LMDB_MAGIC_OFFSET + len(_LMDB_MAGIC))[_LMDB_MAGIC_OFFSET:] == _LMDB_MAGIC
 
 
+class _EndedTransaction:
+    """Takes the place of a view's aborted transaction, and fails as that would."""
+
+    def get(self, *arguments: object, **options: object) -> NoReturn:
+        raise lmdb.Error("Attempt to operate on closed/deleted/dropped object.")
+
+    cursor = get
+
+    def abort(self) -> None:
+        pass
+
+
+_ENDED_TRANSACTION = _EndedTransaction()
+
+
 @implementer(IReadTransaction, IPrefetchingReadTransaction)
 class LMDBView:
     """An LMDB read transaction: a consistent view of the database as of when it was opened or renewed."""
 
     def __init__(self, backend: LMDBBackend) -> None:
         self._backend = backend
-        self._is_closed = False
+        self._read_transaction: lmdb.Transaction[bytes] | _EndedTransaction
         self._begin_read_transaction()
 
     def _begin_read_transaction(self) -> None:
         try:
-            self._read_transaction = self._backend.environment.begin(buffers=False)
+            transaction = self._backend.environment.begin(buffers=False)
         except lmdb.Error as error:
-            self._is_closed = True  # `close` has no transaction to abort.
             raise self._backend.translate_read_error(error) from error
-        self._bucket_databases = self._backend.visible_bucket_databases(self._read_transaction)
+        self._read_transaction = transaction
+        self._bucket_databases = self._backend.visible_bucket_databases(transaction)
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         database = self._bucket_databases.get(bucket)
@@ -175,13 +190,15 @@ class LMDBView:
         return sorted(self._bucket_databases)
 
     def renew(self) -> None:
-        self._read_transaction.abort()  # the binding keeps the reader's slot for the next one
+        self.close()  # the binding keeps the reader's slot for the next transaction
         self._begin_read_transaction()
 
     def close(self) -> None:
-        if not self._is_closed:
-            self._is_closed = True
-            self._read_transaction.abort()
+        # The transaction is freed now, and not with the view.  py-lmdb 1 keeps an aborted transaction in its
+        # environment's list, and crashes if it is freed while another thread closes that environment.
+        # Aborting detaches the cursors, so a suspended `range` does not keep the transaction either.
+        self._read_transaction.abort()
+        self._read_transaction = _ENDED_TRANSACTION
 
 
 class _BucketHandle(NamedTuple):

@@ -12,9 +12,11 @@ from packaging.requirements import Requirement
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
 from tests.interop.monitoring.test_tracing import Collector
-from tests.interop.servers import run, wait_until
+from tests.interop.servers import our_server, run, wait_until
 from tests.tiers import if_long
+from twistedetcd.pb.rpc_pb2 import DefragmentRequest, PutRequest, RangeRequest
 
+DEFRAGMENTATION_COUNT = 1000
 MAIN = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from twistedetcd.tap import main; main()"
 
 
@@ -34,15 +36,20 @@ def minimum_versions():
 class MinimumVersionTests(ClusterCase):
     """The libraries are installed into a temporary virtual environment, which needs a package index."""
 
-    @if_long
-    def test_cluster_works_on_the_minimum_library_versions(self):
-        """Members with peer TLS replicate, restart, serve JSON and metrics, and export spans."""
+    def install_minimum_versions(self):
+        """Return the command that runs a member of this checkout on those versions."""
         environment = Path(self.mktemp()).absolute()
         run(sys.executable, "-m", "venv", str(environment))
         self.addCleanup(shutil.rmtree, environment)
         python = str(environment / "bin" / "python")
         # Isolated, because trial's workers have a PYTHONPATH in which pip would find the dependencies.
         run(python, "-I", "-m", "pip", "install", "--quiet", "--no-compile", *minimum_versions())
+        return [python, "-I", "-c", MAIN]
+
+    @if_long
+    def test_cluster_works_on_the_minimum_library_versions(self):
+        """Members with peer TLS replicate, restart, serve JSON and metrics, and export spans."""
+        program = self.install_minimum_versions()
         collector = Collector()
         self.addCleanup(lambda: collector.server.stop(None).wait())
         flags = (
@@ -51,7 +58,7 @@ class MinimumVersionTests(ClusterCase):
             "--distributed-tracing-sampling-rate=1000000",
             "--warning-apply-duration=1us",  # Describing a slow request reads protobuf descriptors.
         )
-        members = self.create_cluster(flags=flags, program=[python, "-I", "-c", MAIN])
+        members = self.create_cluster(flags=flags, program=program)
         members.start()
         load = self.write()
         load.wait_for_more(5, *members.servers)
@@ -67,3 +74,16 @@ class MinimumVersionTests(ClusterCase):
             with urlopen(f"http://{server.endpoint}/metrics") as response:
                 self.assertIn(b"etcd_server_has_leader 1", response.read())
             self.assertNotIn("Traceback", server.log.read_text())
+
+    @if_long
+    def test_member_survives_many_defragmentations_on_the_minimum_library_versions(self):
+        """py-lmdb 1 crashes if a transaction is freed while a worker closes the old store, which is rare."""
+        server = our_server(self.mktemp(), self.install_minimum_versions())
+        self.addCleanup(server.clean_up)
+        server.start()
+        for number in range(DEFRAGMENTATION_COUNT):
+            server.call("/etcdserverpb.KV/Put", PutRequest(key=b"key", value=b"%d" % number))
+            server.call("/etcdserverpb.Maintenance/Defragment", DefragmentRequest())
+        [record] = server.call("/etcdserverpb.KV/Range", RangeRequest(key=b"key")).kvs
+        self.assertEqual(DEFRAGMENTATION_COUNT, record.version)
+        self.assertNotIn("Traceback", server.log.read_text())
