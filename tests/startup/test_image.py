@@ -60,7 +60,7 @@ class ImageTests(SynchronousTestCase):
             return stat(path, **options)
 
         with mock.patch("os.stat", fail_for_the_volume):
-            self.assertRaises(OSError, self.configure)
+            self.assertIn("Input/output error", self.refusal())
 
     def test_directory_that_is_named_or_holds_data_comes_before_the_volume(self) -> None:
         self.add_data(self.bitnami)

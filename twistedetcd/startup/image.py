@@ -66,9 +66,12 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
         ConfigError: The password is unusable, or the member would start without the password, the settings,
             the data or the snapshot that Bitnami's image would use.
     """
-    _refuse_ignored_settings(config, environment)
-    _refuse_ignored_data(config, environment)
-    config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
+    try:
+        _refuse_ignored_settings(config, environment)
+        _refuse_ignored_data(config, environment)
+        config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
+    except OSError as error:
+        raise ConfigError(f"cannot look for this member's settings and data: {error}") from error
     wants_snapshot = environment.get(SNAPSHOT_VARIABLE, "").lower() in ("yes", "true", "1")
     if wants_snapshot and not _holds_data(config.data_dir):
         directory = environment.get("ETCD_INIT_SNAPSHOTS_DIR") or "/init-snapshot"
