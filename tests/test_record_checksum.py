@@ -13,7 +13,7 @@ from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import StoreDamagedError
-from twistedetcd.record_checksum import RecordChecksum
+from twistedetcd.record_checksum import RecordChecksum, verify_store
 from twistedetcd.schema import (
     AUTH,
     AUTH_REVISION,
@@ -30,6 +30,7 @@ from twistedetcd.schema import (
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.install import install
+from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.util.work import run_to_completion
 
@@ -52,9 +53,9 @@ class MemoryTests(SynchronousTestCase):
         self.restart()
         self.backend.write({KEY: RECORDS, LEASE: {b"1": b"lease"}, META: at_index(1)})
 
-    def restart(self):
+    def restart(self, excuses_compaction=False):
         self.backend = ChecksummedBackend(self.store, self.directory)
-        self.backend.verify()
+        self.backend.verify(excuses_compaction=excuses_compaction)
 
     def assert_damaged(self):
         self.assertIn(self.directory, str(self.assertRaises(StoreDamagedError, self.restart)))
@@ -130,10 +131,42 @@ class MemoryTests(SynchronousTestCase):
         self.store.write({KEY: {b"999": b"new"}, META: at_index(2)})
         self.assert_intact_and_protected()
 
-    def test_store_is_not_accused_after_an_earlier_release_continued_a_compaction(self):
+    def remove_record_during_compaction(self):
         self.backend.write({META: {SCHEDULED_COMPACTION_KEY: b"9"}})
         self.store.write({KEY: {b"001": None}})
+
+    def test_store_is_not_accused_after_an_earlier_release_continued_a_compaction(self):
+        self.remove_record_during_compaction()
+        self.restart(excuses_compaction=True)
+        self.backend.store_excused_checksum()
         self.assert_intact_and_protected()
+
+    def test_record_lost_during_a_compaction_is_damage_without_the_excuse(self):
+        self.remove_record_during_compaction()
+        self.assert_damaged()
+
+    def test_excuse_covers_neither_a_changed_value_nor_a_store_without_a_compaction(self):
+        self.store.write({KEY: {b"001": None}})
+        self.assertRaises(StoreDamagedError, self.restart, excuses_compaction=True)
+        self.store.write({KEY: {b"001": RECORDS[b"001"]}})
+        self.restart()
+        self.backend.write({META: {SCHEDULED_COMPACTION_KEY: b"9"}})
+        self.store.write({KEY: {b"001": b"damaged"}})
+        self.assertRaises(StoreDamagedError, self.restart, excuses_compaction=True)
+
+    def test_snapshots_of_a_running_member_excuse_no_record_lost_during_a_compaction(self):
+        self.remove_record_during_compaction()
+        snapshots = DBSnapshotStore(SimulatedFiles(Random(1)), self.directory, False, lambda *_: {})
+        with closing(self.store.read()) as view:
+            self.assertRaises(StoreDamagedError, run_to_completion, snapshots.prepare_snapshot(view))
+            self.assertRaises(StoreDamagedError, list, snapshots.stream_records(view, 0).chunks())
+
+    def test_offline_tools_excuse_records_missing_during_a_compaction(self):
+        self.remove_record_during_compaction()
+        self.assertIn(b"002", self.snapshot())
+        with closing(self.store.read()) as view:
+            record_count = len(RECORDS) - 1 + len([LEASE])
+            self.assertEqual(record_count, verify_store(view, self.directory).count)
 
     def test_store_is_not_accused_after_an_earlier_release_finished_a_compaction(self):
         self.backend.write({META: {SCHEDULED_COMPACTION_KEY: b"9"}})

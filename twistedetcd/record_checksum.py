@@ -9,8 +9,9 @@ damage.  It therefore carries a *stamp*, a hash of the store's position, and cou
 
 1. Applying an entry, restoring a snapshot, and scheduling or finishing a compaction change the position.
 2. Defragmentation and conversion copy the records unchanged, so the checksum still holds, or still fails.
-3. Continuing a compaction removes records at the same position.  While one is unfinished, a store with fewer
-   records than were counted is therefore not accused.
+3. Releases 0.1.0 and 0.2.0 continue a compaction, which removes records at the same position.  If one of them
+   may have used a store last, the caller *excuses* missing records while a compaction is unfinished.  Offline
+   tools always do so, a start does so unless it can rule those releases out, and a running member never does.
 4. Conversion to etcd may add the default auth revision, so that record is never counted.
 """
 
@@ -122,13 +123,13 @@ class RecordChecksum:
         """Return the value to store in the batch that leaves the store at ``position``."""
         return _STORED_FORMAT.pack(_stamp(position), self.count, self.total)
 
-    def verify(self, view: IReadTransaction, path: str) -> None:
+    def verify(self, view: IReadTransaction, path: str, *, excuses_compaction: bool = False) -> None:
         """Raise `StoreDamagedError` if this checksum of the store at ``path`` contradicts the stored one."""
         stored, position = read_stored_checksum(view), read_position(view)
         if stored is None or stored == self:
             return
         is_compacting = position[SCHEDULED_COMPACTION_KEY] != position[FINISHED_COMPACTION_KEY]
-        if not (is_compacting and self.count < stored.count):
+        if not (excuses_compaction and is_compacting and self.count < stored.count):
             raise checksum_mismatch_error(path)
 
 
@@ -150,18 +151,23 @@ def checksum_mismatch_error(path: str) -> StoreDamagedError:
 
 
 def verify_store(
-    view: IReadTransaction, path: str, revisions: RecordChecksum | None = None
+    view: IReadTransaction,
+    path: str,
+    revisions: RecordChecksum | None = None,
+    *,
+    excuses_compaction: bool = True,
 ) -> RecordChecksum:
     """
     Read all records of the store at ``path``; return their checksum or raise `StoreDamagedError`.
 
     ``revisions`` is the checksum of the whole ``key`` bucket, if the caller has just read that.
+    ``excuses_compaction`` accepts missing records during a compaction; the default suits offline tools.
     """
     checksum = RecordChecksum() if revisions is None else replace(revisions)
     for bucket in view.buckets():
         if revisions is None or bucket != KEY:
             checksum.add(bucket, view.range(bucket, b"", None))
-    checksum.verify(view, path)
+    checksum.verify(view, path, excuses_compaction=excuses_compaction)
     return checksum
 
 

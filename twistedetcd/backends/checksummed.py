@@ -12,7 +12,14 @@ from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.backends.prefetch import prefetching
 from twistedetcd.backends.replaceable import ReplaceableBackend
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
-from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_position, verify_store
+from twistedetcd.record_checksum import (
+    Pair,
+    Position,
+    RecordChecksum,
+    read_position,
+    read_stored_checksum,
+    verify_store,
+)
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, KEY, META, RECORD_CHECKSUM
 
 _RECORDS_PER_READ = 25  # Even of the default request limit, so many take less memory than a batch.
@@ -42,10 +49,18 @@ class ChecksummedBackend(ReplaceableBackend):
         """The store's file, or its directory if the backend does not name one."""
         return str(getattr(self.target, "path", self._directory))
 
-    def verify(self, revisions: RecordChecksum | None = None) -> None:
-        """Compute the checksum, and raise `StoreDamagedError` if it contradicts the stored one.  Blocks."""
+    def verify(self, revisions: RecordChecksum | None = None, *, excuses_compaction: bool = False) -> None:
+        """Compute the checksum with `verify_store`, which may raise `StoreDamagedError`.  Blocks."""
         with closing(self.target.read()) as view:
-            self._checksum, self._position = verify_store(view, self.path, revisions), read_position(view)
+            self._checksum = verify_store(view, self.path, revisions, excuses_compaction=excuses_compaction)
+            self._position = read_position(view)
+
+    def store_excused_checksum(self) -> None:
+        """Replace a stored checksum that `verify` has excused, since no later check excuses it.  Blocks."""
+        with closing(self.target.read()) as view:
+            stored = read_stored_checksum(view)
+        if stored not in (None, self._checksum):
+            self.write({})
 
     def adopt_checksum(self, checksum: RecordChecksum) -> None:
         """Continue from the checksum of a new target, which was computed while a snapshot filled it."""

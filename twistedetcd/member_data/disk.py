@@ -39,6 +39,7 @@ from twistedetcd.files.space import (
     require_free_space,
 )
 from twistedetcd.files.store_directory import StoreDirectory
+from twistedetcd.files.wal_type import read_wal_type
 from twistedetcd.interfaces import (
     IWAL,
     IBackend,
@@ -229,6 +230,7 @@ class MemberDisk:
         self.directory.remove_staging_marker()
         self._load_backend_state()
         self._check_wal_matches_backend(self.recovered)
+        self.backend.store_excused_checksum()
         mark = self.consistent_index
         if config.force_new_cluster:
             local_member = member_from_config(config)._replace(id=self.identity.node_id)
@@ -398,14 +400,17 @@ class MemberDisk:
     def _load_verified_state(self) -> ReplicatedState:
         """Load the state and verify the store's checksum, reading each revision only once."""
         revisions = RecordChecksum()
+        # The releases that need the excuse delete this file, and no start writes it again.
+        excuses_compaction = not read_wal_type(self._file_system, self._wal_dir)
+        verify = partial(self.backend.verify, excuses_compaction=excuses_compaction)
         try:
             state = run_to_completion(
                 load_state(self.pending, self._state_settings, revisions.add_revisions_reading_ahead)
             )
         except Exception:
-            self.backend.verify()  # Damage can cause any error, and must be reported as damage.
+            verify()  # Damage can cause any error, and must be reported as damage.
             raise
-        self.backend.verify(revisions)
+        verify(revisions)
         return state
 
     def reload(self, backend: IBackend) -> Work[LoadedState]:

@@ -90,9 +90,9 @@ class DBSnapshotStore:
     def prepare_snapshot(self, view: IReadTransaction) -> Work[IImage]:
         """Prepare a database snapshot of ``view``.  Closing the snapshot closes the view."""
         path = self._get_store_path() or self._directory
-        return OutgoingSnapshot(
-            (yield from prepare_db_snapshot(view, extra_records_for_etcd(view), path)), view
-        )
+        changes = extra_records_for_etcd(view)
+        db_snapshot = yield from prepare_db_snapshot(view, changes, path, excuses_compaction=False)
+        return OutgoingSnapshot(db_snapshot, view)
 
     def receive(self, index: int, bytes_max: int) -> IncomingSnapshot:
         """Start receiving the database snapshot at ``index``."""

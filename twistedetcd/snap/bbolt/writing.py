@@ -68,19 +68,22 @@ def prepare_db_snapshot(
     changes: Batch | None = None,
     path: str = "the data directory",
     leaf_bytes: int = LEAF_BYTES,
+    *,
+    excuses_compaction: bool = True,
 ) -> Work[DBSnapshotWriter]:
     """
     Compute the layout of a database snapshot of ``view`` with ``changes`` applied, and return the snapshot.
 
     The view must not contain a partially installed snapshot (see `twistedetcd.snap.install`).  Leaves are
-    filled up to ``leaf_bytes``, which must be less than 1 MiB.
+    filled up to ``leaf_bytes``, which must be less than 1 MiB.  ``excuses_compaction`` is as for
+    `twistedetcd.record_checksum.verify_store`.
 
     Raises:
         StoreDamagedError: The store, which ``path`` names, is damaged.  The snapshot's ``chunks`` may raise
             this too.
     """
     assert view.get(META, INSTALLING_SNAPSHOT_INDEX) is None, "a database snapshot is partially installed"
-    generate_pages = partial(_generate_pages, view, changes or {}, path, leaf_bytes)
+    generate_pages = partial(_generate_pages, view, changes or {}, path, leaf_bytes, excuses_compaction)
     records = size = 0
     for page in generate_pages():
         records += len(page.elements)
@@ -93,7 +96,9 @@ def prepare_db_snapshot(
     )
 
 
-def _generate_pages(view: IReadTransaction, changes: Batch, path: str, leaf_bytes: int) -> Iterator[Page]:
+def _generate_pages(
+    view: IReadTransaction, changes: Batch, path: str, leaf_bytes: int, excuses_compaction: bool
+) -> Iterator[Page]:
     """Yield the bbolt pages of a database snapshot, except the meta pages; the root page comes last."""
     buckets: list[KeyValuePair] = []
     packer, checksum = PagePacker(_FIRST_DATA_PAGE, leaf_bytes), RecordChecksum()
@@ -102,7 +107,7 @@ def _generate_pages(view: IReadTransaction, changes: Batch, path: str, leaf_byte
         if name in changes:
             pairs = _merge_record_overrides(pairs, changes[name])
         buckets.append((name, (yield from packer.bucket(pairs))))
-    checksum.verify(view, path)
+    checksum.verify(view, path, excuses_compaction=excuses_compaction)
     yield from packer.root(buckets)
 
 
