@@ -5,10 +5,13 @@ from __future__ import annotations
 import dataclasses
 import errno
 import os
+from contextlib import closing
 from random import Random
 from typing import Any
+from unittest import mock
 
 from twisted.internet.defer import Deferred
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember, RecordingClient
@@ -16,13 +19,20 @@ from tests.logs import captured_logs
 from tests.server.harness import Client
 from tests.tiers import LONG, extended
 from twistedetcd.apply import request as kinds
-from twistedetcd.errors import Code, MemberError
+from twistedetcd.backends.checksummed import ChecksummedBackend
+from twistedetcd.errors import Code, MemberError, StoreDamagedError
+from twistedetcd.files.small import read_file, replace_file
+from twistedetcd.files.wal_type import wal_type_path
+from twistedetcd.member_data import old_wal
+from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from twistedetcd.raft.types import ConfState, Snapshot
-from twistedetcd.schema import CONSISTENT_INDEX, META
+from twistedetcd.record_checksum import read_stored_checksum, verify_store
+from twistedetcd.schema import CONSISTENT_INDEX, KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.server.storage.committer import SMALL_BATCH_SECONDS
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.wal.opening import make_directory
 from twistedetcd.wal.reading import verify
 from twistedetcd.wal.segments import list_segments
@@ -294,6 +304,73 @@ class RestartTests(DiskCase):
         self.assertEqual((1, 1), (len(list_segments(self.files, WAL)), len(self.snapshots())))
         self.crash()
         self.start(files_kept=1)
+
+
+class LostRecordTests(DiskCase):
+    """A record disappears from a store whose compaction is unfinished."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        member = self.start()
+        self.put(member, 3)
+        member.close()
+        with closing(ChecksummedBackend(JournalBackend(self.files, SNAP), SNAP)) as backend:
+            backend.verify()
+            backend.write({META: {SCHEDULED_COMPACTION_KEY: record_key(2, 0)}})
+            backend.target.write({KEY: {record_key(3, 0): None}})
+
+    def test_start_reports_damage_if_the_wal_type_rules_out_the_first_releases(self) -> None:
+        self.assertRaises(StoreDamagedError, DiskMember, self.files)
+
+    def test_start_without_the_wal_type_excuses_it_and_leaves_a_checksum_that_needs_no_excuse(self) -> None:
+        self.files.remove(wal_type_path(WAL))
+        disk = DiskMember(self.files).disk
+        with closing(disk.backend.read()) as view:
+            self.assertEqual(read_stored_checksum(view), verify_store(view, SNAP, excuses_compaction=False))
+        self.assertFalse(self.files.exists(wal_type_path(WAL)))
+
+
+class StaleDefaultWALTests(DiskCase):
+    """The member has moved to a ``--wal-dir``, and a copy of its WAL has stayed in ``member/wal``."""
+
+    config = dataclasses.replace(CONFIG, wal_dir="/mnt/log")
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.run_and_crash(30)
+        make_directory(self.files, "/mnt/log")
+        for name in self.files.list(WAL):
+            content = read_file(self.files, f"{WAL}/{name}")
+            replace_file(self.files, f"/mnt/log/{name}", content)
+
+    def crash_during_a_snapshot(self) -> None:
+        """Leave the store at a snapshot that has a file, but no record in the WAL."""
+        member = self.start(config=self.config)
+        self.put(member, 3)
+        member.close()
+        mark = member.disk.consistent_index
+        member.disk.snapshots.save(Snapshot(mark.index, mark.term, mark.conf_state, b"data"))
+        self.crash()
+
+    def test_member_starts_without_reading_the_stale_wal(self) -> None:
+        self.patch(old_wal, "claiming_wals", unused := mock.Mock())
+        self.run_and_crash(30, config=self.config)
+        self.start(config=self.config)
+        unused.assert_not_called()
+
+    def test_member_starts_after_a_crash_during_a_snapshot(self) -> None:
+        self.crash_during_a_snapshot()
+        self.start(config=self.config)
+
+    def test_member_starts_and_warns_if_the_stale_wal_is_unreadable(self) -> None:
+        self.crash_during_a_snapshot()
+        self.patch(old_wal, "read_snapshots", mock.Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        with captured_logs() as events:
+            self.start(config=self.config)
+        self.assertIn(
+            f"cannot compare the WAL with the one in {WAL}: [Errno 5] Input/output error",
+            [formatEvent(event) for event in events],
+        )
 
 
 class StartupErrorTests(DiskCase):

@@ -26,6 +26,7 @@ from twistedetcd.errors import (
     DataMissingError,
     MemberError,
     WALCorruptError,
+    WALSnapshotError,
 )
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
@@ -57,6 +58,11 @@ from twistedetcd.member_data.membership_repair import (
     repair_raft_configuration,
 )
 from twistedetcd.member_data.nearby_data import check_nearby_data
+from twistedetcd.member_data.old_wal import (
+    Snapshots,
+    has_separate_wal_directory,
+    reject_wal_older_than_restore,
+)
 from twistedetcd.member_data.store.detection import read_active_store_marker
 from twistedetcd.member_data.store.presence import absent_store_error, is_store_absent
 from twistedetcd.member_data.store.replacement import ReplacementStore
@@ -145,6 +151,7 @@ class MemberDisk:
         self._config = config
         self._file_system = files
         self._cleanup_callbacks = closers
+        self._is_backend_open = False
         log = select_configured_wal(config, files)
         self._wal_dir = log.directory
         self.directory = directory = DataDirectory(config.data_dir, config.wal_dir, files)
@@ -266,7 +273,14 @@ class MemberDisk:
             wal = self._wal.selected
             if is_absent and not self.snapshots.list() and any(index for index, _ in wal.snapshots()):
                 raise absent_store_error(store) from None
+            self._explain_unusable_wal(open_backend)
             raise
+        except MemberError as error:
+            if isinstance(error.__cause__, WALSnapshotError):  # The WAL's beginning has been purged.
+                self._explain_unusable_wal(open_backend)
+            raise
+        if not is_absent and self.snapshot.index < self._applied_index:
+            self._reject_wal_older_than_restore(lambda: [self.snapshot[:2]])
         self.identity = self._wal.decode_identity(recovered)
         if is_absent:
             if not (self.snapshot.index or _has_whole_history(recovered)):
@@ -274,6 +288,22 @@ class MemberDisk:
             if (location := read_active_store_marker(store)) is not None:
                 make_directory(self._file_system, store.child(location.subdirectory))
             self._open_backend(open_backend)
+
+    def _explain_unusable_wal(self, open_backend: Callable[[str], IBackend]) -> None:
+        """Raise a better error if the WAL fits no snapshot file because it is older than a restore."""
+        directory = self.directory
+        if not (has_separate_wal_directory(directory) and has_default_wal(directory)):
+            return
+        if not self._is_backend_open:
+            if is_store_absent(self._config.backend, directory.store):
+                return
+            self._open_backend(open_backend)
+        self._reject_wal_older_than_restore(self._wal.selected.snapshots)
+
+    def _reject_wal_older_than_restore(self, read_recorded: Callable[[], Snapshots]) -> None:
+        reject_wal_older_than_restore(
+            self.directory, self._applied_index, self.snapshots.list(), read_recorded
+        )
 
     def _has_received_snapshot(self, index: int) -> bool:
         files = DBSnapshotFiles(self._file_system, self._snap_dir, sync=False)
@@ -349,6 +379,7 @@ class MemberDisk:
         """Open the backend and return its consistent index."""
         self.backend = backend = ChecksummedBackend(open_backend(self._snap_dir), self._snap_dir)
         self._cleanup_callbacks.append(backend.close)
+        self._is_backend_open = True
         view = backend.read()
         self._applied_index, _, _ = read_consistent_index(view.get)
         view.close()

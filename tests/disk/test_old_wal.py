@@ -1,0 +1,104 @@
+"""A member that was restored without ``--wal-dir`` does not replay the old WAL in that directory."""
+
+import os
+import shutil
+import subprocess
+from contextlib import closing
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.disk.test_wal_plugins import PluginCase
+from tests.member_data.test_etcd_conversion import utl
+from tests.tiers import extended
+from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir
+from twistedetcd.errors import MemberError
+from twistedetcd.files.local import LOCAL_FILES
+from twistedetcd.member_data.old_wal import ASIDE_NAME, is_wal_older_than_restore
+from twistedetcd.member_data.wal_reading import read_from_index
+from twistedetcd.member_data.wal_selection import raise_deferred_failure, select_wal
+from twistedetcd.raft.types import ConfState, Entry, HardState
+from twistedetcd.wire import encode_metadata
+
+APPLIED_INDEX = 3
+AT_STORE, OF_OTHER_TERM, EARLIER, LATER = (3, 1), (3, 2), (2, 1), (9, 1)
+UNREAD = None
+
+
+class PolicyTests(SynchronousTestCase):
+    def test_only_a_snapshot_at_the_store_that_the_default_wal_alone_records_shows_a_restore(self):
+        def reader(recorded):
+            return lambda: self.fail("the WAL was read") if recorded is UNREAD else recorded
+
+        for case, files, chosen, default, expected in (
+            ("restored beside the old WAL", [AT_STORE], [], [AT_STORE], True),
+            ("the old WAL has snapshots", [AT_STORE], [OF_OTHER_TERM, LATER], [AT_STORE], True),
+            ("no snapshot yet", [], UNREAD, UNREAD, False),
+            ("the store is between snapshots", [LATER, EARLIER], UNREAD, UNREAD, False),
+            ("the restored WAL was copied", [AT_STORE], [AT_STORE], UNREAD, False),
+            ("crash during a snapshot", [AT_STORE, EARLIER], [EARLIER], [], False),
+            ("the same, with a stale WAL", [AT_STORE, EARLIER], [EARLIER], [EARLIER], False),
+            ("the stale WAL is of another history", [AT_STORE], [], [OF_OTHER_TERM], False),
+        ):
+            result = is_wal_older_than_restore(APPLIED_INDEX, files, reader(chosen), reader(default))
+            self.assertIs(expected, result, case)
+
+
+@extended
+class RestoreTests(PluginCase):
+    def restore(self, wal_type="segments"):
+        """Restore the member without ``--wal-dir``, and create an old WAL with its ID in ``log``."""
+        self.log = self.root / "the log"
+        utl("export", self.root / "db", f"--data-dir={self.data}")
+        shutil.rmtree(self.data)
+        utl("snapshot", "restore", self.root / "db", f"--data-dir={self.data}", f"--wal={wal_type}")
+        with self.open() as disk:
+            identity = disk.identity
+        (self.log / "lost+found").mkdir(parents=True)
+        old = select_wal(wal_type, LOCAL_FILES, str(self.log))
+        wal = self.enterContext(closing(old.create(encode_metadata(identity), offline_wal_options())))
+        self.save(wal, range(1, 10))
+        return wal
+
+    def save(self, wal, indexes):
+        entries = [Entry(2, index, b"") for index in indexes]
+        raise_deferred_failure(wal.save(HardState(2, 1, indexes[-1]), entries))
+
+    def open_with_wal_dir(self):
+        return open_member_data_dir("lmdb", [f"--data-dir={self.data}", f"--wal-dir={self.log}"])
+
+    def check_refusal_and_remedy(self, old_last_index):
+        with self.assertRaises(MemberError) as caught, self.open_with_wal_dir():
+            self.fail("the member has opened")
+        self.assertIs(MemberError, type(caught.exception), "a self-managing member would act on damage")
+        _, command, _ = str(caught.exception).split("`")
+        subprocess.run(command, shell=True, check=True)
+        with self.open_with_wal_dir() as disk:
+            self.assertEqual(disk.consistent_index.index, disk.snapshot.index)
+            self.assertEqual([], disk.recovered.entries)
+        old = select_wal(disk._config.wal, LOCAL_FILES, str(self.log / ASIDE_NAME))
+        self.assertEqual(old_last_index, read_from_index(old, old_last_index).hard_state.commit)
+        self.assertTrue((self.log / "lost+found").is_dir())
+
+    def test_start_is_refused_with_a_command_that_keeps_the_old_wal(self):
+        self.restore().close()
+        self.check_refusal_and_remedy(old_last_index=9)
+
+    def test_wal_of_a_plugin_is_refused_likewise(self):
+        self.restore("sqlite").close()
+        self.check_refusal_and_remedy(old_last_index=9)
+
+    def receive_snapshot(self, wal):
+        raise_deferred_failure(wal.save_snapshot(50, 2, ConfState((1,)), HardState(2, 1, 50)))
+        self.save(wal, range(51, 60))
+
+    def test_old_wal_with_the_gap_of_a_received_snapshot_is_not_called_damaged(self):
+        with closing(self.restore()) as wal:
+            self.receive_snapshot(wal)
+        self.check_refusal_and_remedy(old_last_index=59)
+
+    def test_old_wal_whose_beginning_was_purged_gets_the_same_remedy(self):
+        with closing(self.restore()) as wal:
+            raise_deferred_failure(wal.cut())
+            self.receive_snapshot(wal)
+        os.remove(min(self.log.glob("*.wal")))
+        self.check_refusal_and_remedy(old_last_index=59)
