@@ -98,7 +98,6 @@ from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.work import run_to_completion
-from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wire import Metadata
 
 ReceivedStoreFinder = Callable[[StoreDirectory, int], staged_store.ReplacementStore | None]
@@ -219,8 +218,9 @@ class MemberDisk:
 
     def stop_preallocating(self) -> None:
         """Interrupt the preparation of a WAL segment, so that a stopped member need not wait for its end."""
-        if isinstance(wal := self.wal, SegmentedWAL):
-            wal._segment_preallocator.close()
+        preallocator = getattr(self.wal, "_segment_preallocator", None)  # A plugin's WAL has none.
+        if preallocator is not None:
+            preallocator.close()
 
     def require_snapshot_space(self, missing_bytes: int, snapshot_bytes: int) -> None:
         """Raise `MemberError` unless the rest of a snapshot fits, if necessary in place of damaged data."""
