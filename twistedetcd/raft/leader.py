@@ -157,6 +157,12 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
         _on_append_rejected(raft, message, progress)
         return
     index, sender = message.index, message.sender
+    # A follower acknowledges its commit index without comparing any entry.  If the disks of a majority were
+    # restored to an earlier state, that index can be beyond this log.  Believing it would count the member
+    # towards the quorum of every entry up to there, although it has none of them.
+    progress.is_beyond_log = index > raft.log.last_index()
+    if progress.is_beyond_log:
+        return
     probing = progress.state is ProgressState.PROBE
     # A response that only repeats `match` still ends a probe.  A follower that was reported unreachable while
     # it had the whole log can acknowledge nothing higher, so it would be probed after every heartbeat until

@@ -89,6 +89,8 @@ class Progress:
     is_learner: bool = False
     sent_commit_index: int = 0
     """The highest commit index sent to the member."""
+    is_beyond_log: bool = False
+    """Whether the member's last acknowledgement was beyond the leader's log, so that their logs differ."""
 
     def copy(self) -> Progress:
         """Return a shallow copy.  It shares ``inflights``, which configuration changes never modify."""
