@@ -29,6 +29,7 @@ class WarningKind(StrEnum):
     ALARM = auto()
     STORAGE_STALLED = auto()
     DAMAGE = auto()
+    DIVERGENCE = auto()
     RIVAL = auto()
     APPLIER = auto()
     PEER_PROXY = auto()

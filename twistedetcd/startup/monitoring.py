@@ -9,6 +9,7 @@ from twistedetcd.config import Config
 from twistedetcd.member_data.deletion import DeletionCheck
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.server.failure_signal import FailureSignal
+from twistedetcd.server.integrity.comparison import ComparedStore, KeyComparison
 from twistedetcd.server.integrity.damage import DamageContext, DamageHandler
 from twistedetcd.server.integrity.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
 from twistedetcd.server.leader_change.stalls import StallMonitor
@@ -59,6 +60,7 @@ class Monitoring:
         self.free_space = Sampler(
             clock, host.run_in_worker, partial(measure_free_space, host.files, directories)
         )
+        comparison = self._build_key_comparison()
         self.warnings = WarningList(clock)
         self.warnings.sources += [
             partial(conditions.leader_warnings, consensus.node.raft),
@@ -72,10 +74,24 @@ class Monitoring:
                 lambda: getattr(host.transport, "proxied_peer_ids", ()),  # only ``auto`` has them
             ),
             clock_drift.warnings,
+            comparison.warnings,
             clustering.applier_activation.warnings,
         ]
-        self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]
+        self.periodic_tasks: list[PeriodicTask] = [clock_drift, comparison, self.free_space, self.warnings]
         self.periodic_tasks.append(self._build_long_read_monitor())
+
+    def _build_key_comparison(self) -> KeyComparison:
+        storage, consensus = self._storage, self._consensus
+        store = ComparedStore(
+            keys=self._disk.store,
+            backend=self._disk.backend,
+            committer=storage.committer,
+            apply_loop=consensus.apply_loop,
+            scheduler=storage.slow_read_scheduler,
+        )
+        return KeyComparison(
+            self._host.clock, store, self._state.cluster, consensus.clustering.peers, consensus.node.raft
+        )
 
     def _build_long_read_monitor(self) -> LongReadMonitor:
         host, disk, storage = self._host, self._disk, self._storage

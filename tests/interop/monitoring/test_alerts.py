@@ -37,7 +37,7 @@ SERIES = {
     'twistedetcd_automatic_actions_total{action="form_cluster"}': ("1+0x60", "1+0x60"),
     **{
         f'twistedetcd_warnings{{kind="{kind}"}}': ("0+0x60", "1+0x60")
-        for kind in ("certificate", "rival", "damage", "quota")
+        for kind in ("certificate", "rival", "damage", "divergence", "quota")
     },
     "twistedetcd_certificate_expiry_timestamp_seconds{}": ("86400+0x60", "86400+0x60"),
     "twistedetcd_disk_free_bytes{}": ("1e10+0x60", "1e6+0x60"),

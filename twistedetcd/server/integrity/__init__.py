@@ -2,5 +2,7 @@
 Finds damage and corruption, and keeps a member from serving or adding to bad data.
 
 ``verification`` checks this member's store against its checksum, and ``damage`` responds to a failure.
-``corruption`` compares the members' hashes. ``alarms`` activates and disarms ``CORRUPT`` and ``NOSPACE``.
+``comparison`` compares each ``key_summary`` with the peers' by default, and only warns. ``corruption`` has
+the optional checks, which compare the members' hashes.
+``alarms`` activates and disarms ``CORRUPT`` and ``NOSPACE``.
 """

@@ -56,6 +56,8 @@ BUSY_RECIPIENT = Timeout(4.0)
 """For a lagging member, which may be busy. A timeout postpones its snapshot."""
 ANNOUNCEMENT = Timeout(9.0)
 """Nothing waits for the response, so it may take until the next announcement."""
+KEY_SUMMARY = Timeout(29.0)
+"""A busy member needs several seconds for 100,000 leases. The next request follows after 50 s or more."""
 HASHING = Timeout(59.0)
 """Hashing a gigabyte takes several seconds."""
 
@@ -194,6 +196,12 @@ HASH_KV_RPC = PeerRPCKind("hash-kv", HASHING, Repeat.NEVER)
 Takes a revision and returns a ``HashKVResponse``, with the hash that release 0.2.0 computes.
 
 If refused: the corruption check skips it.
+"""
+KEY_SUMMARY_RPC = PeerRPCKind("key-summary", KEY_SUMMARY, Repeat.NEVER)
+"""
+Takes an applied index and a revision, and returns a ``KeySummary``. Fails if the member has applied less.
+
+If refused: its keys are not compared.
 """
 SPACE_REPORT_RPC = PeerRPCKind("space-report", ROUND_TRIP, Repeat.NEVER)
 """

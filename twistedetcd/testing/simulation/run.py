@@ -23,6 +23,7 @@ from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.catch_up import CatchUpPhase, InstallationHasher
 from twistedetcd.testing.simulation.clients import WorkloadClient
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
+from twistedetcd.testing.simulation.divergence import DivergenceMonitor, frequent_comparisons
 from twistedetcd.testing.simulation.ending import (
     UnreadableMemberError,
     check_jobs_end,
@@ -191,6 +192,7 @@ class Simulation:
             process.peer_transport.streams_records = False
         ReplicationMonitor(process, self._counts)
         AbandonedWriteMonitor(process, self._counts)
+        DivergenceMonitor(process, self.cluster, self._counts)
         record_automatic_compactions(process, self.client_history)
         if self.has_membership_operator:  # The other scenarios damage stores, and duplicate members.
             check_no_false_damage(process)
@@ -219,7 +221,10 @@ class Simulation:
         observer = LogObserver(self.world, self._counts)
         globalLogPublisher.addObserver(observer)
         try:
-            with small_constants(self.world.random("constants"), self.world.catch_up_limits):
+            with (
+                small_constants(self.world.random("constants"), self.world.catch_up_limits),
+                frequent_comparisons(self.world.random("comparisons")),
+            ):
                 return self._run_workload_and_verify(seconds)
         finally:
             globalLogPublisher.removeObserver(observer)

@@ -78,6 +78,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found another cluster with the same seeds."
           action: Run `twistedetcdctl check cluster`. Clients may be writing to both clusters.
+      - alert: TwistedetcdMembersDisagree
+        expr: twistedetcd_warnings{kind="divergence"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member whose data differs from its own."
+          action: Run `twistedetcdctl check cluster`. Save the data of both sides before you replace a member.
       - alert: TwistedetcdCertificateExpiring
         # The warning began earlier; its condition keeps certificates that live only for days from alerting.
         expr: >

@@ -5,7 +5,7 @@ import { count, hexID } from "./format.js";
 import { h, notice, patch } from "./ui.js";
 
 const POLL_MS = 3000, DENIED_MS = 60000;
-const OUTAGES = ["no_leader", "alarm", "storage_stalled", "damage"];
+const OUTAGES = ["no_leader", "alarm", "storage_stalled", "damage", "divergence"];
 let due = 0, askedWith;
 
 /** Return the members' reports, or null if this user may not read them. */
