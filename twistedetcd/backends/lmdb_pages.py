@@ -66,7 +66,8 @@ class PageReader:
     def __init__(self, descriptor: int, metas: list[_Meta]) -> None:
         self._descriptor = descriptor
         self._metas = metas
-        self._meta = max(metas)  # the later transaction
+        # Both pages of a new store have transaction 0, also after a failed commit.  LMDB then uses the first.
+        self._meta = max(metas, key=lambda meta: meta.transaction_id)
         self._page_bytes = self._meta.page_bytes
         self._file_bytes = os.fstat(descriptor).st_size
         # LMDB never writes a page that one transaction allocates and frees, so a healthy file can lack its
