@@ -2,7 +2,10 @@
 Simulates a power failure by replaying the system calls of a process.
 
 `strace` records every write and fsync.  Each 512-byte sector written since a file's last fsync may be lost.
-File names, file lengths and writes with ``O_DSYNC`` always survive.
+File lengths and writes with ``O_DSYNC`` always survive.  So do the names of the files that opening a backend
+creates, because its caller syncs those.  A later file may be lost until its directory is synced.
+
+As on Linux, a failed fsync loses the unsynced writes: a later fsync succeeds without them.
 """
 
 from __future__ import annotations
@@ -16,10 +19,15 @@ from random import Random
 from typing import NamedTuple
 
 SECTOR = 512
-CALLS = (
-    "openat,write,pwrite64,writev,pwritev,pwritev2,lseek,ftruncate,fallocate,fsync,fdatasync,unlink,rename"
-)
-COMMAND = ("strace", "-f", "-y", "-xx", "-s", "100000000", "-e", f"trace={CALLS}", "-e", "signal=none")
+INJECTED = "(INJECTED)"
+"""Ends the line of a call that `strace` has made fail."""
+SYNCS = ("fsync", "fdatasync")
+WRITES = ("write", "pwrite64", "writev", "pwritev", "pwritev2", "ftruncate", "fallocate")
+NAME_CHANGES = ("openat", "unlink", "rename")
+READS = ("newfstatat", "getdents64", "read", "pread64")
+CALLS = ",".join((*SYNCS, *WRITES, *NAME_CHANGES, "lseek"))
+"""The calls that `Disk` needs."""
+COMMAND = tuple(f"strace -f --seccomp-bpf -y -xx -s 100000000 -e trace={CALLS} -e signal=none".split())
 _CALL = re.compile(r"(\d+ +)?(\w+)\((.*)\) += (-?\d+)")
 _TEXT = re.compile(r'"((?:\\x[0-9a-f]{2})*)"')
 _DESCRIPTOR = re.compile(r"^(\d+)<([^>]*)>")
@@ -45,6 +53,7 @@ class File:
         self.synced = bytearray()
         self.size = 0
         self.pending: list[Write] = []
+        self.has_durable_name = True
 
     def write(self, write: Write, is_synced: bool) -> None:
         self.size = max(self.size, write.offset + len(write.data))
@@ -83,9 +92,21 @@ def _put(content: bytearray, write: Write) -> None:
     content[write.offset : write.offset + len(write.data)] = write.data
 
 
+def parse_call(line: str, directory: Path) -> tuple[str, bool]:
+    """Return the name of the call in a line of `strace` output, and whether it concerns a directory."""
+    found = _CALL.match(line)
+    escaped = "".join(f"\\x{byte:02x}" for byte in bytes(directory))
+    if found is None:
+        return "", False
+    name = found[2]
+    # The path is the first or second argument, or follows a descriptor.  Written data may contain it too.
+    arguments = found[3].split(", ", 2)[: 1 if name in WRITES else 2]
+    return name, any(escaped in argument for argument in arguments)
+
+
 class Disk:
     """
-    The files under a directory, updated one system call at a time.
+    The files under a directory, updated one system call at a time.  What it holds at first is durable.
 
     Args:
         directory: The directory's path.
@@ -98,6 +119,8 @@ class Disk:
     def __init__(self, directory: str, sector: int = SECTOR) -> None:
         self._directory = directory
         self.files: dict[str, File] = defaultdict(partial(File, sector))
+        for path in filter(Path.is_file, Path(directory).rglob("*")):
+            self.files[str(path)].write(Write(0, path.read_bytes()), is_synced=True)
         self.stdout_lines: list[str] = []
         self._process: str | None = None
         self._positions: dict[str, int] = {}
@@ -106,7 +129,7 @@ class Disk:
     def apply_trace_line(self, line: str) -> None:
         """Apply the next line of `strace` output."""
         found = _CALL.match(line)
-        if found is None or int(found[4]) < 0:
+        if found is None or (int(found[4]) < 0 and found[2] not in SYNCS):
             return
         process, call, arguments, result = found[1], found[2], found[3], int(found[4])
         self._process = self._process or process
@@ -130,12 +153,18 @@ class Disk:
             self.stdout_lines += texts[0].decode().split()
         elif path in self.files:
             self._apply_file_call(call, descriptor, path, arguments, texts, result)
+        elif call in SYNCS and result == 0:
+            for name, file in self.files.items():
+                file.has_durable_name |= os.path.dirname(name) == path
 
     def _opened(self, descriptor: str, arguments: str, path: str) -> None:
         self._positions[descriptor] = 0
         (self._synchronous.add if "SYNC" in arguments else self._synchronous.discard)(descriptor)
         if path.startswith(self._directory) and not os.path.isdir(path):
+            is_new = path not in self.files
             file = self.files[path]
+            if is_new and self.stdout_lines:
+                file.has_durable_name = False
             if "O_TRUNC" in arguments:
                 file.resize(0)
 
@@ -145,13 +174,15 @@ class Disk:
         file, numbers = self.files[path], [int(number) for number in re.findall(r", (-?\d+)\b", arguments)]
         if call == "lseek":
             self._positions[descriptor] = result
-        elif call in ("fsync", "fdatasync"):
+        elif call in SYNCS and result < 0:
+            file.pending.clear()
+        elif call in SYNCS:
             file.sync()
         elif call == "ftruncate":
             file.resize(numbers[-1])
         elif call == "fallocate":
             file.size = max(file.size, sum(numbers[-2:]))
-        else:
+        elif "write" in call:
             data = b"".join(texts)[:result]
             offset = self._positions.get(descriptor, 0) if call in ("write", "writev") else numbers[-1]
             if call in ("write", "writev"):
@@ -163,7 +194,8 @@ class Disk:
         for path, file in self.files.items():
             destination = target / Path(path).relative_to(self._directory)
             destination.parent.mkdir(parents=True, exist_ok=True)
-            destination.write_bytes(file.after_power_loss(random))
+            if file.has_durable_name or random.random() < 0.5:
+                destination.write_bytes(file.after_power_loss(random))
 
 
 def _unescape_path(path: str) -> str:

@@ -284,6 +284,12 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
         with mock.patch("shutil.disk_usage", return_value=mock.Mock(free=0)):
             self.assertFalse(is_caused_by_damage(panic(-30973, "PANIC"), path))
 
+    def test_unreadable_transaction_log_is_not_damage(self):
+        self.install(self.zeroed(self.page_bytes, self.page_bytes))  # as an interrupted recovery can leave it
+        path = self.directory / self.file_name
+        (path.parent / "log.0000000099").mkdir()
+        self.assertFalse(is_caused_by_damage(berkeleydb.db.DBRunRecoveryError(-30973, "PANIC"), str(path)))
+
 
 class LegacyBerkeleyDBDamageTests(BerkeleyDBDamageTests):
     """The file has one unnamed tree, as earlier releases created it."""

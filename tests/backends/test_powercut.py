@@ -1,4 +1,4 @@
-"""Every batch that a backend has acknowledged survives a power failure."""
+"""Every batch that a backend has acknowledged survives a power failure, and the failure of a system call."""
 
 from __future__ import annotations
 
@@ -6,14 +6,37 @@ import os
 import shutil
 import subprocess
 import sys
+from collections import Counter
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from random import Random
+from types import MappingProxyType
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests import examples
-from tests.backends.powercut import COMMAND, SECTOR, Disk
-from tests.backends.writing import BUCKET, OPENED, batches, compaction_batches, factory_named
+from tests.backends import writing
+from tests.backends.powercut import (
+    CALLS,
+    COMMAND,
+    INJECTED,
+    NAME_CHANGES,
+    READS,
+    SECTOR,
+    SYNCS,
+    WRITES,
+    Disk,
+    parse_call,
+)
+from tests.backends.writing import (
+    BUCKET,
+    FAILED_STATUS,
+    OPENED,
+    batches,
+    compaction_batches,
+    factory_named,
+    few_batches,
+)
 from tests.mvcc.stores import Stack, run
 from tests.tiers import LONG, extended, if_long
 from twistedetcd.backends.berkeleydb import PAGE_BYTES, db
@@ -22,6 +45,8 @@ from twistedetcd.interfaces import IBackend
 
 CUTS = int(os.environ.get("POWER_CUTS", "12"))
 ROOT = Path(__file__).parents[2]
+LMDB = "twistedetcd.backends.lmdb:LMDBFactory"
+BERKELEYDB = "twistedetcd.backends.berkeleydb:BerkeleyDBFactory"
 
 
 @extended
@@ -31,13 +56,40 @@ class PowerCutCase(SynchronousTestCase):
     workload = staticmethod(batches)
     cuts = CUTS
 
-    def states(self) -> list[dict[bytes, bytes]]:
+    def states(self, initial: dict[bytes, bytes]) -> list[dict[bytes, bytes]]:
         """Return the expected content after 0, 1, 2, ... batches."""
-        found: list[dict[bytes, bytes]] = [{}]
+        found = [initial]
         for batch in self.workload():
             changed = {**found[-1], **batch.get(BUCKET, {})}
             found.append({key: value for key, value in changed.items() if value is not None})
         return found
+
+    def make_directory(self) -> Path:
+        directory = Path(self.mktemp()).absolute()
+        directory.mkdir()
+        return directory
+
+    def trace(
+        self, factory: str, directory: Path, *options: str
+    ) -> tuple[subprocess.CompletedProcess[str], list[str]]:
+        """Run the writer with these further options of `strace`, and return it and its system calls."""
+        if factory == BERKELEYDB and db is None:
+            raise SkipTest("needs berkeleydb")
+        if shutil.which("strace") is None or subprocess.run(["strace", "-o", os.devnull, "true"]).returncode:
+            raise SkipTest("needs strace, and the right to use it")
+        log = directory.with_suffix(".log")
+        # Without new bytecode files, each run makes the same calls.
+        command = [sys.executable, "-B", writing.__file__, factory, str(directory), self.workload.__name__]
+        writer = subprocess.run(
+            [*COMMAND, *options, "-o", str(log), *command],
+            capture_output=True,
+            text=True,
+            env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{examples.PARTS}"},
+            cwd=ROOT,
+        )
+        lines = log.read_text(errors="replace").splitlines()
+        log.unlink()
+        return writer, lines
 
     def check(self, factory: str, sector: int = SECTOR, may_report_corruption: bool = False) -> None:
         """
@@ -48,28 +100,16 @@ class PowerCutCase(SynchronousTestCase):
             sector: The number of bytes that the disk writes atomically.
             may_report_corruption: Whether the backend may report the store as corrupt.
         """
-        directory = Path(self.mktemp()).absolute()
-        directory.mkdir()
-        log = directory.with_suffix(".log")
-        writer_command = [sys.executable, "-m", "tests.backends.writing", factory, str(directory)]
-        writer_command.append(self.workload.__name__)
-        environment = {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{examples.PARTS}"}
-        if shutil.which("strace") is None or subprocess.run(["strace", "-o", os.devnull, "true"]).returncode:
-            raise SkipTest("needs strace, and the right to use it")
-        subprocess.run(
-            [*COMMAND, "-o", str(log), *writer_command],
-            check=True,
-            stdout=subprocess.PIPE,
-            env=environment,
-            cwd=ROOT,
-        )
-        lines = log.read_text(errors="replace").splitlines()
+        directory = self.make_directory()
+        disk = Disk(str(directory), sector)
+        writer, lines = self.trace(factory, directory)
+        self.assertEqual(0, writer.returncode, writer.stderr)
         start = next(
             number
             for number, line in enumerate(lines)
             if "write(1<" in line and OPENED.encode().hex("~").replace("~", "\\x") in line
         )
-        random, states, disk = Random(7), self.states(), Disk(str(directory), sector)
+        random, states = Random(7), self.states({})
         cuts = set(random.sample(range(start + 1, len(lines)), self.cuts))
         torn = 0
         for number, line in enumerate(lines):
@@ -88,18 +128,24 @@ class PowerCutCase(SynchronousTestCase):
         self, factory: str, disk: Disk, states: list[dict[bytes, bytes]], number: int, random: Random
     ) -> None:
         """Assert that acknowledged batches are present, and that the next batch is atomic."""
-        crashed_directory = Path(self.mktemp()).absolute()
-        crashed_directory.mkdir()
+        crashed_directory = self.make_directory()
         disk.write_crashed_copy(crashed_directory, random)
-        acknowledged = len(disk.stdout_lines) - 1
-        backend = factory_named(factory).open(str(crashed_directory))
+        self.assert_has_batches(factory, crashed_directory, disk, states, f"cut at line {number}")
+
+    def assert_has_batches(
+        self, factory: str, directory: Path, disk: Disk, states: list[dict[bytes, bytes]], event: str
+    ) -> None:
+        """Open the store in a directory, compare it with what the writer has acknowledged, and remove it."""
+        acknowledged = max(0, len(disk.stdout_lines) - 1)
+        backend = factory_named(factory).open(str(directory))
         view = backend.read()
         content = dict(view.range(BUCKET, b"", None))
         view.close()
         self.check_recovered_backend(backend, acknowledged)
         backend.close()
         allowed = states[acknowledged : acknowledged + 2]
-        self.assertIn(content, allowed, f"cut at line {number}, after batch {acknowledged}")
+        self.assertTrue(content in allowed, f"wrong content: {event}, after batch {acknowledged}")
+        shutil.rmtree(directory)
 
     def check_recovered_backend(self, backend: IBackend, acknowledged: int) -> None:
         """Check what else the workload promises."""
@@ -107,16 +153,13 @@ class PowerCutCase(SynchronousTestCase):
 
 class PowerCutTests(PowerCutCase):
     def test_lmdb_keeps_acknowledged_batches_after_power_loss(self) -> None:
-        self.check("twistedetcd.backends.lmdb:LMDBFactory")
+        self.check(LMDB)
 
     def test_berkeleydb_survives_power_loss_or_reports_a_torn_page(self) -> None:
-        if db is None:
-            raise SkipTest("needs berkeleydb")
-        factory = "twistedetcd.backends.berkeleydb:BerkeleyDBFactory"
         self.cuts = CUTS if LONG else CUTS // 3
-        self.check(factory, PAGE_BYTES)
+        self.check(BERKELEYDB, PAGE_BYTES)
         if LONG:
-            self.check(factory, may_report_corruption=True)
+            self.check(BERKELEYDB, may_report_corruption=True)
 
     def test_sqlite_example_keeps_acknowledged_batches_after_power_loss(self) -> None:
         self.check("twistedetcd_parts.engine:SQLiteFactory")
@@ -147,12 +190,123 @@ class CompactionPowerCutTests(PowerCutCase):
         stack.pending.close()
 
     def test_lmdb_store_resumes_its_compaction(self) -> None:
-        self.check("twistedetcd.backends.lmdb:LMDBFactory")
+        self.check(LMDB)
         self.assertGreater(self.resumed_count, 0)
 
     @if_long
     def test_berkeleydb_store_resumes_its_compaction(self) -> None:
-        if db is None:
-            raise SkipTest("needs berkeleydb")
-        self.check("twistedetcd.backends.berkeleydb:BerkeleyDBFactory", PAGE_BYTES)
+        self.check(BERKELEYDB, PAGE_BYTES)
         self.assertGreater(self.resumed_count, 0)
+
+
+class FailedCallTests(PowerCutCase):
+    """
+    One system call fails, which may be one that only the library makes.
+
+    The writer then succeeds or reports an error, but never damage.  Every acknowledged batch survives, both
+    a restart and a power failure that follows the writer's end.
+    """
+
+    workload = staticmethod(few_batches)
+    sectors = MappingProxyType({LMDB: SECTOR, BERKELEYDB: PAGE_BYTES})
+
+    def prepare(self, factory: str, needs_recovery: bool) -> None:
+        """Begin with no store, or with one that has lost its power after the last batch."""
+        self.factory, self.initial = factory, self.make_directory()
+        self.expected_states = self.states({})
+        self.is_new = not needs_recovery
+        if needs_recovery:
+            directory = self.make_directory()
+            disk = Disk(str(directory), self.sectors[factory])
+            for line in self.trace(factory, directory)[1]:
+                if len(disk.stdout_lines) < len(self.expected_states):
+                    disk.apply_trace_line(line)
+            disk.write_crashed_copy(self.initial, Random(1))
+            self.expected_states = self.states(self.expected_states[-1])
+
+    def copy_initial_store(self) -> Path:
+        return shutil.copytree(self.initial, self.make_directory(), dirs_exist_ok=True)
+
+    def find_calls(self, names: Collection[str]) -> list[tuple[str, int]]:
+        """Return the writer's calls on the store, each with its number among those of its name."""
+        directory = self.copy_initial_store()
+        calls, counts = [], Counter()
+        for line in self.trace(self.factory, directory, "-e", f"trace={','.join(names)}")[1]:
+            name, is_on_store = parse_call(line, directory)
+            counts[name] += 1
+            if is_on_store and name in names:
+                calls.append((name, counts[name]))
+        return calls
+
+    def check_failures(self, calls: Sequence[tuple[str, int]]) -> None:
+        self.assertTrue(calls)
+        problems = []
+        for name, number in calls:
+            try:
+                self.check_failure(name, number)
+            except (AssertionError, BackendError) as error:
+                problems.append(f"{name} number {number}: {error}")
+        if problems:
+            self.fail("\n".join(problems))
+
+    def check_failure(self, name: str, number: int) -> None:
+        # Berkeley DB repeats most calls after EIO, which would leave its handling of errors untested.
+        error = {**dict.fromkeys(SYNCS, "EIO"), **dict.fromkeys(WRITES, "ENOSPC")}.get(name, "ENOMEM")
+        options = ("-e", f"trace={CALLS},{name}", "-e", f"inject={name}:error={error}:when={number}")
+        directory = self.copy_initial_store()
+        disk = Disk(str(directory), self.sectors[self.factory])
+        writer, lines = self.trace(self.factory, directory, *options)
+        self.assertIn(writer.returncode, (0, FAILED_STATUS), writer.stderr)
+        self.assertNotIn("corrupt", writer.stderr)
+        [failed] = [index for index, line in enumerate(lines) if line.endswith(INJECTED)]
+        _, is_on_store = parse_call(lines[failed], directory)
+        self.assertTrue(is_on_store, "the calls differ between two runs")
+        if name in SYNCS:
+            later_calls = {parse_call(line, directory) for line in lines[failed:]}
+            self.assertFalse(later_calls & {(write, True) for write in WRITES}, "a write followed")
+        for line in lines:
+            disk.apply_trace_line(line)
+        self.assert_has_batches(self.factory, directory, disk, self.expected_states, "restart")
+        if disk.stdout_lines or not self.is_new:  # The member makes the creation of a store atomic.
+            for seed in range(3):
+                self.assert_recovers(self.factory, disk, self.expected_states, len(lines), Random(seed))
+
+    def check_every_call(self, factory: str, needs_recovery: bool) -> None:
+        self.prepare(factory, needs_recovery)
+        self.check_failures(self.find_calls((*SYNCS, *WRITES, *NAME_CHANGES, *READS)))
+
+    def test_lmdb_store_opens_after_a_failed_write_in_its_first_commit(self) -> None:
+        self.prepare(LMDB, needs_recovery=False)
+        _header, data, meta_page = self.find_calls(["pwrite64"])[:3]
+        self.check_failures([data, meta_page])
+
+    def test_berkeleydb_survives_a_failed_sync_in_its_recovery_a_commit_and_its_last_checkpoint(self) -> None:
+        self.prepare(BERKELEYDB, needs_recovery=True)
+        syncs = self.find_calls(["fdatasync"])
+        self.check_failures([*syncs[:2], syncs[len(syncs) // 2], *syncs[-4:-2]])
+
+    def test_berkeleydb_syncs_the_name_of_a_new_log_file_before_it_acknowledges_a_batch(self) -> None:
+        directory = self.make_directory()
+        disk = Disk(str(directory), PAGE_BYTES)
+        for line in self.trace(BERKELEYDB, directory)[1]:
+            acknowledged_before = len(disk.stdout_lines)
+            disk.apply_trace_line(line)
+            if len(disk.stdout_lines) > acknowledged_before:
+                self.assertEqual([], [path for path, file in disk.files.items() if not file.has_durable_name])
+        self.assertIn("log.0000000002", map(os.path.basename, disk.files))
+
+    @if_long
+    def test_new_lmdb_store_survives_the_failure_of_any_call(self) -> None:
+        self.check_every_call(LMDB, needs_recovery=False)
+
+    @if_long
+    def test_crashed_lmdb_store_survives_the_failure_of_any_call(self) -> None:
+        self.check_every_call(LMDB, needs_recovery=True)
+
+    @if_long
+    def test_new_berkeleydb_store_survives_the_failure_of_any_call(self) -> None:
+        self.check_every_call(BERKELEYDB, needs_recovery=False)
+
+    @if_long
+    def test_crashed_berkeleydb_store_survives_the_failure_of_any_call(self) -> None:
+        self.check_every_call(BERKELEYDB, needs_recovery=True)

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import closing
 from importlib import import_module
 from itertools import chain
 from random import Random
 from typing import Any
 
-from tests.mvcc.stores import Stack, write_random_history
+from twistedetcd.errors import BackendError, DataDamagedError
 from twistedetcd.interfaces import Batch, IBackendFactory
 
 BUCKET = b"key"
 BATCHES = 40
+FEW_BATCHES = 5
+LOG_FILE_BYTES = 256 << 10
+FAILED_STATUS = 3
+DAMAGED_STATUS = 4
 OPENED = "opened"
 
 
@@ -37,8 +42,15 @@ def batches() -> list[Batch]:
     return found
 
 
+def few_batches() -> list[Batch]:
+    """Return the start of `batches`, which fills two of Berkeley DB's shortened log files."""
+    return batches()[:FEW_BATCHES]
+
+
 def compaction_batches() -> list[Batch]:
     """Return a batch that writes a history and schedules its compaction, and the batch of each slice."""
+    from tests.mvcc.stores import Stack, write_random_history  # The other workloads start faster without it.
+
     stack = Stack(compaction_batch=8)
     write_random_history(stack, Random(1), 60, value_bytes=300)
     work = stack.store.compact(stack.store.revision)
@@ -52,12 +64,24 @@ def compaction_batches() -> list[Batch]:
 
 
 def main() -> None:
-    """Write to a backend in a directory the batches of a function, all named on the command line."""
-    backend = factory_named(sys.argv[1]).open(sys.argv[2])
-    os.write(1, f"{OPENED}\n".encode())
-    for number, batch in enumerate(globals()[sys.argv[3]](), 1):
-        backend.write(batch)
-        os.write(1, f"{number}\n".encode())
+    """
+    Write to a backend in a directory the batches of a function, all named on the command line.
+
+    Like a member, it closes the backend after an error too.
+    """
+    factory = factory_named(sys.argv[1])
+    workload = globals()[sys.argv[3]]()
+    if factory.name == "berkeleydb":
+        sys.modules[factory.__module__].TRANSACTION_LOG_FILE_BYTES = LOG_FILE_BYTES
+    try:
+        with closing(factory.open(sys.argv[2])) as backend:
+            os.write(1, f"{OPENED}\n".encode())
+            for number, batch in enumerate(workload, 1):
+                backend.write(batch)
+                os.write(1, f"{number}\n".encode())
+    except (BackendError, OSError) as error:
+        print(error, file=sys.stderr)
+        sys.exit(DAMAGED_STATUS if isinstance(error, DataDamagedError) else FAILED_STATUS)
 
 
 if __name__ == "__main__":

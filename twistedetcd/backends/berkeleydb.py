@@ -8,6 +8,8 @@ and once they fill it, as in any large compaction, it scans the cache for each p
 Instead, the writer saves the old value of each key in the `UndoLog` of every state that can still be read.
 A mutex replaces Berkeley DB's page locks.  The writer holds it for one record at a time, and not while it
 syncs a commit or a checkpoint.
+
+After a failed write or sync, the environment does no more I/O; see ``berkeleydb_sync.py``.
 """
 
 from __future__ import annotations
@@ -20,12 +22,23 @@ from typing import Any, ClassVar
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from twistedetcd.backends.berkeleydb_damage import FILE_BYTES_MIN, has_lost_pages, is_caused_by_damage
+from twistedetcd.backends.berkeleydb_damage import (
+    FILE_BYTES_MIN,
+    has_lost_pages,
+    is_caused_by_damage,
+    is_system_error,
+)
 from twistedetcd.backends.berkeleydb_file import DATABASE_FILE_NAME, PAGE_BYTES, RecordFile
+from twistedetcd.backends.berkeleydb_sync import (
+    disable_sync_retries,
+    is_failed_sync,
+    sync_log_file_names,
+)
 from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
 from twistedetcd.backends.undo import IUndoReadTransaction, UndoLog
 from twistedetcd.errors import BackendError, StoreDamagedError
+from twistedetcd.files import paths
 from twistedetcd.interfaces import (
     Batch,
     IBackend,
@@ -144,21 +157,25 @@ class BerkeleyDBBackend:
     def __init__(self, directory: str, cache_bytes: int = DEFAULT_CACHE_BYTES) -> None:
         self.path = home = os.path.join(directory, _ENVIRONMENT_DIRECTORY)
         self._directory_lock = locked(os.path.join(directory, LOCK_FILE), home)
-        self.environment = environment = db.DBEnv()
+        self.environment = db.DBEnv()
         self.environment_mutex = FairLock()
         """Guards the file and the undo logs."""
         self._undo_logs: list[UndoLog] = []
         """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
         self._file_path = path = os.path.join(directory, BERKELEYDB_FILE_NAME)
         self._has_written = False
+        self._failure = ""
+        """The message of the error that has ended all I/O, if any."""
+        self._durable_log_file_number = 0
+        """The newest transaction log file whose name is known to be durable."""
         try:
             _prepare_environment_directory(home)
-            if os.path.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
+            if paths.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
                 raise store_damaged_error(home, "its file is truncated")
-            _open_and_recover(environment, home, cache_bytes)
-            if os.path.exists(path) and has_lost_pages(path):
+            self._recover(cache_bytes)
+            if paths.exists(path) and has_lost_pages(path):
                 raise store_damaged_error(home, "pages are missing or overwritten")
-            self.record_file = RecordFile(environment)
+            self.record_file = RecordFile(self.environment)
             self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
         except StoreDamagedError:
             self.close()
@@ -167,18 +184,37 @@ class BerkeleyDBBackend:
             try:
                 raise self._translate_open_error(error) from error
             finally:
+                self._stop_all_io(error)
                 self.close()
+
+    def _recover(self, cache_bytes: int) -> None:
+        """
+        Open the environment, and try a second time before its file counts as damaged.
+
+        A failed recovery does not report its cause.  If an I/O error has interrupted it, the file fails
+        verification just as a damaged one does.  But only damage is certain to stop the next recovery too.
+        """
+        try:
+            _open_and_recover(self.environment, self.path, cache_bytes)
+        except db.DBError as error:
+            if not is_caused_by_damage(error, self._file_path):
+                raise
+            with suppress(db.DBError):
+                self.environment.close()
+            self.environment = db.DBEnv()
+            _prepare_environment_directory(self.path)
+            _open_and_recover(self.environment, self.path, cache_bytes)
 
     def _translate_open_error(self, error: Exception) -> BackendError:
         message = _db_error_message(error)
-        if not isinstance(error, db.DBRunRecoveryError):
+        if not isinstance(error, db.DBRunRecoveryError) or is_system_error(error):
             return self._translate_error("open", error)
-        torn = f"perhaps from power loss on a disk without atomic {PAGE_BYTES}-byte writes"
         if is_caused_by_damage(error, self._file_path):
+            torn = f"perhaps from power loss on a disk without atomic {PAGE_BYTES}-byte writes"
             return store_damaged_error(self.path, f"it cannot be recovered ({message}), {torn}")
         return BackendError(
-            f"{self.path} cannot be recovered ({message}): if its disk is full, free space; "
-            f"if not, it is corrupt, {torn}: replace this member or restore a backup"
+            f"{self.path} cannot be recovered ({message}): its disk may be full or failing; repair that and "
+            "start again, and only if the disk is healthy, replace this member or restore a backup"
         )
 
     def read(self) -> BerkeleyDBView:
@@ -205,21 +241,47 @@ class BerkeleyDBBackend:
             try:
                 for bucket, values in batch.items():
                     ends[bucket] = self._write_bucket(transaction, bucket, values, ends.get(bucket))
-            except BaseException:
+            except BaseException as error:
+                if isinstance(error, db.DBError):  # Otherwise the rollback could repeat a failed sync.
+                    self._stop_all_io(error)
                 with self.environment_mutex, suppress(db.DBError):  # The first error is the one to report.
                     transaction.abort()
                 raise
+            self._commit(transaction, ends)
+        except (db.DBError, OSError) as error:
+            message = self._failure or _db_error_message(error)
+            raise BackendError(f"cannot write to {self.path}: {message}") from error
+
+    def _commit(self, transaction: Any, ends: dict[bytes, bytes]) -> None:
+        """Make a transaction durable, and then visible with these upper bounds on the keys."""
+        try:
             # A commit that fails rolls pages back, so it needs the mutex; the slow sync does not.
             with self.environment_mutex:
                 transaction.commit(db.DB_TXN_NOSYNC)
             self.environment.log_flush()
+            # Berkeley DB syncs the content of a new log file, but not its name.
+            log_file_number = self.environment.log_stat()["cur_file"]
+            if log_file_number != self._durable_log_file_number:
+                sync_log_file_names(self.path)
+                self._durable_log_file_number = log_file_number
             # New views see the batch only from here on, when it is durable.
             with self.environment_mutex:
                 self._undo_logs.append(UndoLog(self.path, ends))
             self.environment.txn_checkpoint(TRANSACTION_LOG_FILE_BYTES // 1024)  # if so many KiB were logged
             self.record_file.update_file_sizes()
         except (db.DBError, OSError) as error:
-            raise BackendError(f"cannot write to {self.path}: {_db_error_message(error)}") from error
+            self._stop_all_io(error)
+            raise
+
+    def _stop_all_io(self, error: Exception) -> None:
+        """
+        Make every later call of Berkeley DB fail.  Even a read can write, when it evicts a page.
+
+        Closing then releases the files, but not the memory of the cache.
+        """
+        with self.environment_mutex, suppress(db.DBError):  # The environment may have stopped by itself.
+            self._failure = self._failure or _db_error_message(error)
+            self.environment.set_flags(db.DB_PANIC_ENVIRONMENT, 1)
 
     def _write_bucket(
         self, transaction: Any, bucket: bytes, values: Mapping[bytes, bytes | None], end: bytes | None
@@ -258,20 +320,26 @@ class BerkeleyDBBackend:
 
     def translate_read_error(self, error: Exception) -> BackendError:
         """Return the error to raise when a read failed."""
+        if is_failed_sync(error):
+            self._stop_all_io(error)
         return self._translate_error("read", error)
 
     def _translate_error(self, action: str, error: Exception) -> BackendError:
         # After a write, even a healthy file is inconsistent until recovery, so only the next start checks it.
         if not self._has_written and is_caused_by_damage(error, self._file_path):
             return store_damaged_error(self.path, _db_error_message(error))
-        return BackendError(f"cannot {action} {self.path}: {_db_error_message(error)}")
+        return BackendError(f"cannot {action} {self.path}: {self._failure or _db_error_message(error)}")
 
     def close(self) -> None:
         for undo in self._undo_logs:
             undo.close()
         # An error here loses nothing: every commit is in the transaction log, which the next start replays.
-        with suppress(db.DBError):
+        try:
             self.environment.txn_checkpoint()  # avoids log replay at the next start
+            if self._undo_logs:  # Otherwise the file has not been opened.
+                self.record_file.close()
+        except db.DBError as error:
+            self._stop_all_io(error)
         with suppress(db.DBError):
             self.environment.close()
         os.close(self._directory_lock)
@@ -318,10 +386,12 @@ def _prepare_environment_directory(home: str) -> None:
                 os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
             os.close(descriptor)
+    sync_log_file_names(home)  # Recovery must not build on a log file that a power loss can remove.
 
 
 def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
     """Open an environment without page locks, and replay its transaction log."""
+    disable_sync_retries()
     gigabytes, remaining_bytes = divmod(cache_bytes, 1 << 30)
     environment.set_cachesize(gigabytes, remaining_bytes)
     environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
@@ -330,11 +400,14 @@ def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
     environment.open(
         home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
     )
+    sync_log_file_names(home)  # A new store's file must not survive a power loss without its log.
     environment.memp_sync()  # The file must hold what recovery has redone, before it is checked for damage.
 
 
 def _db_error_message(error: Exception) -> str:
     """Return the message of a Berkeley DB error without its error code."""
+    if is_failed_sync(error):
+        return "fsync failed; check the disk and its free space"
     return str(error.args[1]) if len(error.args) > 1 else str(error)
 
 

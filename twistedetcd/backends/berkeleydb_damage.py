@@ -16,6 +16,7 @@ from functools import partial
 from operator import mul
 
 from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, PAGE_HEADER_BYTES, PageType
+from twistedetcd.backends.berkeleydb_sync import is_failed_sync
 
 with suppress(ImportError):  # The backend's factory reports that the package is missing.
     from berkeleydb import db
@@ -45,12 +46,16 @@ def has_lost_pages(path: str) -> bool:
     return _has_gaps(path) and _fails_verification(path)
 
 
+def is_system_error(error: Exception) -> bool:
+    """Return whether an error comes from the disk, from permissions or from a lack of resources."""
+    # A panic hides the number of a system error, so its text is searched.
+    return is_failed_sync(error) or any(os.strerror(number) in str(error) for number in _SYSTEM_ERRORS)
+
+
 def is_caused_by_damage(error: Exception, path: str) -> bool:
     """Return whether damaged files explain an error.  The environment must not have been written to yet."""
     text = str(error)
-    # A panic hides the number of a system error, so its text is searched.
-    is_system_error = any(os.strerror(number) in text for number in _SYSTEM_ERRORS)
-    if not isinstance(error, db.DBError) or _is_about_version(error, path) or is_system_error:
+    if not isinstance(error, db.DBError) or _is_about_version(error, path) or is_system_error(error):
         return False
     if any(message_id in text for message_id in _LOG_MISMATCH_MESSAGE_IDS):
         return True
@@ -58,9 +63,19 @@ def is_caused_by_damage(error: Exception, path: str) -> bool:
         # A recovery that ran out of space leaves a file that fails verification, until it is repeated.
         if isinstance(error, db.DBRunRecoveryError) and shutil.disk_usage(path).free < _LOW_DISK_BYTES:
             return False
+        _read_transaction_log(os.path.dirname(path))
         return _fails_verification(path)
     except OSError:
         return False  # An unreadable file proves nothing; the caller reports the first error.
+
+
+def _read_transaction_log(home: str) -> None:
+    """Raise `OSError` if a log file is unreadable, which stops a recovery halfway, as a full disk does."""
+    for name in os.listdir(home):
+        if name.startswith("log."):
+            with open(os.path.join(home, name), "rb") as file:
+                while file.read(_SCAN_BYTES):
+                    pass
 
 
 def _is_about_version(error: Exception, path: str) -> bool:

@@ -156,6 +156,12 @@ class RecordFile:
         self.size_bytes: int = size
         self.size_in_use_bytes: int = size - self._free_page_bytes
 
+    def close(self) -> None:
+        """Close the file after a checkpoint.  Unlike closing the environment, this ends at an error."""
+        for tree in (self._record_tree, self._fragment_tree, self._btree_for_page_stats):
+            if tree is not None:
+                tree.close(db.DB_NOSYNC)  # In the legacy layout, the second call does nothing.
+
     def _count_free_pages(self) -> None:
         self._free_page_bytes: int = self._btree_for_page_stats.stat()["free"] * PAGE_BYTES
         self._bytes_changed_since_recount = 0
