@@ -159,7 +159,10 @@ def _load_config(arguments: Sequence[str]) -> Config:
     from twistedetcd.startup import image
 
     config = with_root_password(parse(arguments, image.flag_variables(os.environ), _read_config_file))
-    config = image.with_image_settings(config, os.environ)
+    try:
+        config = image.with_image_settings(config, os.environ)
+    except OSError as error:
+        raise ConfigError(f"cannot look for the member's data: {error}") from error
     image.become_volume_owner(config)
     return config
 

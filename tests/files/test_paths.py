@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 from pathlib import Path
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
+import twistedetcd
+from tests.tiers import extended
 from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles
 
@@ -19,6 +22,14 @@ COUNTERPARTS = {
     paths.is_directory: os.path.isdir,
     paths.is_link: os.path.islink,
     LocalFiles().exists: os.path.exists,
+}
+LENIENT_PREDICATE = re.compile(r"(?<!`)os\.path\.(l?exists|isfile|isdir|islink)\b")
+LENIENT_MODULES = {
+    "backup/environment.py": "a failing data directory must not stop its backup",
+    "cli/aliases.py": "it links programs",
+    "cli/daemon/system.py": "it finds the program",
+    "config/root_password.py": "it words an error",
+    "startup/port_checks.py": "it skips a check that binding the port repeats",
 }
 
 
@@ -45,3 +56,13 @@ class PredicateTests(SynchronousTestCase):
                 with failing_stat, self.assertRaises(OSError) as caught:
                     predicate(__file__)
                 self.assertEqual(number, caught.exception.errno)
+
+    @extended
+    def test_only_modules_that_decide_nothing_about_data_use_the_standard_predicates(self) -> None:
+        package = Path(twistedetcd.__file__).parent
+        users = {
+            str(path.relative_to(package))
+            for path in package.rglob("*.py")
+            if "os.path." in (text := path.read_text()) and LENIENT_PREDICATE.search(text)
+        }
+        self.assertEqual(set(LENIENT_MODULES), {name for name in users if not name.startswith("testing/")})

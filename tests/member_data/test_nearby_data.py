@@ -1,10 +1,12 @@
 """A member never starts an empty store silently beside existing data."""
 
+import errno
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 from twisted.internet.defer import inlineCallbacks
 from twisted.logger import formatEvent
@@ -111,6 +113,11 @@ class NearbyDataTests(ServiceCase):
         shutil.move(debian, self.mktemp())
         self.assertEqual([], self.check())
 
+    def test_io_error_does_not_hide_the_data_of_debians_etcd(self):
+        self.create_member("default", "snap/db")
+        with mock.patch("os.listdir", side_effect=OSError(errno.EIO, "Input/output error")):
+            self.assertRaises(OSError, self.check)
+
     def test_converted_child_named_default_is_refused_only_in_the_directory_of_the_systemd_unit(self):
         self.create_member("default")
         self.assertEqual(1, len(self.check()))
@@ -163,6 +170,11 @@ class DefaultDirectoryTests(SynchronousTestCase):
         self.create("data")
         self.assertEqual(("m1.etcd", ()), self.choose("--data-dir=m1.etcd"))
         self.assertEqual(("data", ()), self.choose("--data-dir="))
+
+    def test_io_error_does_not_make_an_empty_directory_the_choice(self):
+        self.create("m1.etcd")
+        self.patch(self.files, "list", mock.Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        self.assertRaises(OSError, self.choose)
 
     def test_unreadable_directory_is_not_taken_for_an_empty_one(self):
         def list_directory(path):

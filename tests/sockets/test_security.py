@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import stat
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -215,6 +217,16 @@ class SelfSignedCertificateTests(SynchronousTestCase):
             assert options is not None
             ServerTLS(options).load()
             ClientTLS(options).load()
+
+    def test_io_error_does_not_replace_a_certificate(self) -> None:
+        config = self.config()
+        ensure_auto_tls_certificates(config, NOW)
+        original = self.certificate_bytes("client")
+        failing_open = mock.patch("builtins.open", side_effect=OSError(errno.EIO, "Input/output error"))
+        with failing_open, captured_logs() as events:
+            self.assertRaises(OSError, ensure_auto_tls_certificates, config, NOW)
+        self.assertEqual([], events)
+        self.assertEqual(original, self.certificate_bytes("client"))
 
     def test_peer_auto_tls_skips_certificate_verification(self) -> None:
         options = peer_tls_options(self.config())

@@ -25,6 +25,7 @@ RESERVED_DISK_BYTES = 128 * 1024 * 1024  # disk space that a staged snapshot mus
 
 def create_staging_file(data_dir: str, size_bytes: int) -> BufferedRandom:
     """Return an unnamed file in the data directory, or in the temporary directory if that is gone."""
+    # An I/O error counts as "gone" here: a failing data directory must not stop its backup.
     directory = data_dir if os.path.isdir(data_dir) else gettempdir()
     require_free_space(LOCAL_FILES, directory, size_bytes, "stage a backup snapshot", RESERVED_DISK_BYTES)
     return TemporaryFile(dir=directory)

@@ -182,10 +182,9 @@ class DirectoryTarget:
 
     def write(self, name: str, content: IO[bytes]) -> None:
         path, partial = self._root_directory / name, self._root_directory / (name + PARTIAL_SUFFIX)
-        if not path.parent.exists():
-            if self._must_exist and not self._root_directory.exists():
-                reason = "the backup directory does not exist; mount its volume, or create it"
-                raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory))
+        if not self._files.exists(str(path.parent)):
+            if self._must_exist:
+                self._require_root_directory()
             make_directory(self._files, str(path.parent))
         self._require_free_space(str(path.parent), content)
         # The file gets its name only once its content is durable, so a crash leaves at most a partial file.
@@ -200,6 +199,13 @@ class DirectoryTarget:
         finally:
             partial.unlink(missing_ok=True)
         self._files.sync_directory(str(path.parent))
+
+    def _require_root_directory(self) -> None:
+        try:
+            os.stat(self._root_directory)
+        except (FileNotFoundError, NotADirectoryError):
+            reason = "the backup directory does not exist; mount its volume, or create it"
+            raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory)) from None
 
     def _require_free_space(self, directory: str, content: IO[bytes]) -> None:
         """

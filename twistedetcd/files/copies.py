@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 
 from twistedetcd.errors import MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
 
@@ -42,13 +43,13 @@ def temporary_copy(
 
 
 def _tree_size_bytes(path: str) -> int:
-    if os.path.isdir(path):
+    if paths.is_directory(path):
         return sum(_tree_size_bytes(os.path.join(path, name)) for name in os.listdir(path))
     return os.path.getsize(path)
 
 
 def _copy_tree(source: str, target: str) -> None:
-    if os.path.isdir(source):
+    if paths.is_directory(source):
         os.mkdir(target)
         for name in os.listdir(source):
             _copy_tree(os.path.join(source, name), os.path.join(target, name))

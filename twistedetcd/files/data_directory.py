@@ -16,6 +16,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree, unused_path
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
+from twistedetcd.files.paths import is_directory
 from twistedetcd.files.small import replace_file
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.files.wal_directory import OLD_WAL_NAME, list_wal_files, remove_wal_file
@@ -294,7 +295,7 @@ class DataDirectory:
         is_new = not files.exists(path)
         if is_new:
             make_directory(files, path)
-        elif not directory.is_dir():
+        elif not is_directory(directory):
             raise _directory_not_empty_error(flag, flag_value)
         with holding_path_lock(path, f'{flag} "{flag_value}" is in use by another restore or import'):
             try:

@@ -8,6 +8,8 @@ import signal
 import sys
 import time
 
+from twistedetcd.files import paths
+
 TRUNCATE_STEP_BYTES = 8 << 20
 TRUNCATE_PAUSE_SECONDS = 0.01
 
@@ -19,9 +21,9 @@ def remove_path_gradually(path: str) -> None:
     Freeing a gigabyte at once blocks every fsync on that disk for about 300 ms.  A large file is therefore
     truncated in steps, unless a hard link or an open descriptor still refers to it.
     """
-    if os.path.islink(path):
+    if paths.is_link(path):
         os.remove(path)
-    elif os.path.isdir(path):
+    elif paths.is_directory(path):
         for name in os.listdir(path):
             remove_path_gradually(os.path.join(path, name))
         os.rmdir(path)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from twistedetcd.files import paths
 from twistedetcd.interfaces import IFiles
 from twistedetcd.util.logger import Logger
 
@@ -45,7 +46,7 @@ def remove_damaged_copies_for_space(files: IFiles, directory: str, missing_bytes
         size=size,
     )
     for path in copies:
-        (files.remove_directory if os.path.isdir(path) else files.remove)(path)
+        (files.remove_directory if paths.is_directory(path) else files.remove)(path)
     files.sync_directory(directory)
 
 

@@ -47,12 +47,12 @@ def with_default_data_directory(config: Config, candidates: str, files: IFiles) 
 
 
 def may_hold_data(directory: DataDirectory) -> bool:
-    """Return whether a data directory has a store or a WAL, or cannot be read.  Blocks."""
+    """Return whether a data directory has a store or a WAL, or permission is denied.  Blocks."""
     try:
         return bool(directory.files.list(directory.store.path) or directory.files.list(directory.wal))
     except NotADirectoryError:
         return False
-    except OSError:  # Opening it will report the error, which is better than starting empty beside it.
+    except PermissionError:  # Opening it will report the error, which beats starting empty beside it.
         return True
 
 
@@ -62,11 +62,12 @@ def check_nearby_data(config: Config, files: IFiles) -> None:
 
     Raises:
         MemberError: The data directory is the parent of the one that Debian's etcd package uses.
+        OSError: Disk I/O failed in that directory.
     """
     path = os.path.abspath(config.data_dir)
     found = list(_find_data_directories(files, path))
     debian = os.path.join(path, _DEBIAN_SUBDIRECTORY)
-    if debian in found and (
+    if _holds_readable_data(DataDirectory(debian, files=files)) and (
         path == SYSTEMD_DATA_DIRECTORY or has_etcd_database(DataDirectory(debian, files=files).store)
     ):
         raise MemberError(
@@ -128,6 +129,15 @@ def _find_data_directories(files: IFiles, parent: str) -> Iterator[str]:
             child = DataDirectory(os.path.join(parent, name), files=files)
             if _list_if_readable(files, child.store.path) or _list_if_readable(files, child.wal):
                 yield child.path
+
+
+def _holds_readable_data(directory: DataDirectory) -> bool:
+    """Return whether a store or a WAL can be listed.  An I/O error is raised, since it may hide either."""
+    for path in filter(directory.files.exists, (directory.store.path, directory.wal)):
+        with suppress(NotADirectoryError, PermissionError):
+            if directory.files.list(path):
+                return True
+    return False
 
 
 def _list_if_readable(files: IFiles, path: str) -> list[str]:

@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.set_aside import has_copies
 from twistedetcd.files.wal_directory import list_wal_files
@@ -116,7 +117,7 @@ def is_new_member(config: Config) -> bool:
     """
     directory = DataDirectory(config.data_dir, config.wal_dir)
     files, wal = directory.files, Path(directory.wal).resolve()
-    if not os.path.exists(wal):
+    if not paths.exists(wal):
         return True
     # Some WAL plugins accept the data directory, or a parent of it.
     own_paths = [Path(one).resolve() for one in (directory.member, directory.auto_tls_directory)]
@@ -152,7 +153,7 @@ def enforces_peer_sans(config: Config, is_first_start: bool) -> bool:
         enable_peer_address_check(config)
     path = DataDirectory(config.data_dir).peer_address_check_marker
     skipped = config.peer_skip_client_san_verification
-    return os.path.exists(path) if skipped == "" else not skipped
+    return paths.exists(path) if skipped == "" else not skipped
 
 
 def ensure_auto_tls_certificates(config: Config, now: datetime) -> None:
@@ -192,11 +193,14 @@ def _ensure_certificate(
 
 def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime, keep_until: _CertificateTime) -> bool:
     """Return whether the certificate and key exist and match, and are not due for replacement."""
-    if not os.path.exists(cert_file) or not os.path.exists(key_file):
+    if not paths.exists(cert_file) or not paths.exists(key_file):
         return False
     try:
         certificate, key = read_certificates(cert_file)[0], read_key(key_file)
     except TLSFileError as error:
+        cause = error.__cause__
+        if isinstance(cause, OSError) and not isinstance(cause, PermissionError):
+            raise cause from None  # The files may be sound, and clients may trust exactly this certificate.
         _log.warn("replacing unreadable self-signed certificate: {error}", error=error)
         return False
     return now < keep_until(certificate) and is_key_pair(certificate, key)

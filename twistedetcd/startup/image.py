@@ -65,6 +65,7 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
     Raises:
         ConfigError: The password is unusable, or the member would start without the password, the settings,
             the data or the snapshot that Bitnami's image would use.
+        OSError: The volume cannot be examined.
     """
     try:
         _refuse_ignored_settings(config, environment)
@@ -181,7 +182,7 @@ def _is_bitnami_volume_mounted() -> bool:
     if paths.is_directory(BITNAMI_DATA):
         return True
     # A parent that only leads to another mount is part of the container, and is deleted with it.
-    mounts = _MOUNTS.read_bytes().splitlines() if _MOUNTS.exists() else []
+    mounts = _MOUNTS.read_bytes().splitlines() if paths.exists(_MOUNTS) else []
     return any(Path(os.fsdecode(line.split()[1])) in BITNAMI_DATA.parents[:2] for line in mounts)
 
 
@@ -192,7 +193,7 @@ def bitnami_volume_owner(data_dir: str) -> tuple[int, int] | None:
         return None
     # In a named volume, the directories above ``member`` belong to root, and are writable by its group.
     member = Path(DataDirectory(str(data)).member)
-    status = next(path for path in (member, *member.parents) if path.exists()).stat()
+    status = next(path for path in (member, *member.parents) if paths.exists(path)).stat()
     # The owner could not open the files of a member that has already run here as root.
     if status.st_uid == 0 or any(path.lstat().st_uid == 0 for path in member.rglob("*")):
         return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import stat
 from collections.abc import Sequence
 from typing import IO, Any
 
@@ -76,11 +77,12 @@ def read_keys(path: str, flag: str) -> BackupKeys:
     try:
         with open(path, "rb") as file:
             content = file.read(KEY_FILE_BYTES_MAX + 1)
+            is_regular_file = stat.S_ISREG(os.fstat(file.fileno()).st_mode)
     except OSError as error:
         raise ConfigError(f"{flag}: cannot read {path}: {error.strerror}") from error
     try:
         # A pipe cannot be read again, so it leaves no path for `BackupKeys.check_file`.
-        return BackupKeys(_parse_secrets(content), os.path.abspath(path) if os.path.isfile(path) else "")
+        return BackupKeys(_parse_secrets(content), os.path.abspath(path) if is_regular_file else "")
     except ValueError as error:
         raise ConfigError(f"{flag}: {path} {error}") from None
 

@@ -38,6 +38,7 @@ from twistedetcd.cli.utl.status import compute_store_hashes
 from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.errors import BackupError, BackupKeyError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
@@ -225,7 +226,7 @@ class BackupArchive:
         history = choose_history(self._source, point)
         parent = os.path.dirname(os.path.abspath(output))
         require_path_exists(parent)
-        if os.path.lexists(output):
+        if paths.lexists(output):
             raise BackupError(f"{output} exists; remove it or choose another --output")
 
         def export_from(coverage: Coverage, plan: RestorePlan) -> None:

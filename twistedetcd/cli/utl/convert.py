@@ -20,6 +20,7 @@ from twistedetcd.cli.utl.stores import (
     verify_backend,
 )
 from twistedetcd.errors import MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
@@ -86,7 +87,7 @@ def convert_backend(
         )
     # Only the current backend can open such a store, and the WAL may depend on it.
     for name in directory.subdirectories():
-        if name != location.subdirectory and os.path.exists(directory.snapshot_index_path(name)):
+        if name != location.subdirectory and paths.exists(directory.snapshot_index_path(name)):
             raise MemberError(
                 f"{directory.child(name)} holds a snapshot that the member has not finished installing; "
                 "start the member once, stop it, and convert it then"
@@ -247,7 +248,7 @@ def export_snapshot(
         MemberError: The database is missing or in use, or the target exists.
         OSError: Disk I/O failed.
     """
-    if os.path.exists(target):
+    if paths.exists(target):
         raise MemberError(f"{target} exists; remove it or choose another output file")
     require_path_exists(os.path.dirname(os.path.abspath(target)))
     directory = require_store_directory(data_dir)
@@ -266,7 +267,7 @@ def export_snapshot(
             return read_consistent_index(view.get)[0]
         finally:
             view.close()
-            if os.path.exists(temporary):
+            if paths.exists(temporary):
                 os.remove(temporary)
 
 

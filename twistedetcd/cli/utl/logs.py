@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
@@ -14,6 +13,7 @@ from twistedetcd.cli.utl.ownership import as_owner_for_reading
 from twistedetcd.cli.utl.stores import locate_store_directory, open_store_read_only, require_path_exists
 from twistedetcd.conventions.request_summary import short_request_summary
 from twistedetcd.errors import MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
@@ -28,7 +28,7 @@ from twistedetcd.wire import decode_metadata
 def find_wal_directory(path: str) -> str:
     """Return the WAL directory, given either that directory or a member's data directory."""
     nested_wal = DataDirectory(path).wal
-    return nested_wal if os.path.isdir(nested_wal) else path
+    return nested_wal if paths.is_directory(nested_wal) else path
 
 
 def verify_and_summarize_wal(directory: str) -> list[str]:
@@ -75,7 +75,7 @@ def read_wal(directory: str, start: int) -> Recovered:
 def unapplied_changes_warning(data_dir: str, applied: int) -> str:
     """Return a warning if a member's WAL may have changes after index ``applied``, else an empty string."""
     directory = DataDirectory(data_dir).wal
-    if not os.path.isdir(directory):
+    if not paths.is_directory(directory):
         return f"There is no WAL in {data_dir}: if the member was killed, its last changes may be missing."
     try:
         entries = read_wal(directory, applied).entries
@@ -91,7 +91,7 @@ def warn_if_behind_wal(path: str, print_notice: Callable[[str], None]) -> None:
     """Warn if ``path`` names a store that lacks changes of the WAL beside it, as it does after a kill."""
     directory = DataDirectory.of_store(locate_store_directory(path))
     # A member with --wal-dir has no WAL here, and may be just as far behind.
-    if os.path.isdir(directory.wal) or os.path.isdir(path) or DataDirectory.is_database_path(path):
+    if paths.is_directory(directory.wal) or paths.is_directory(path) or DataDirectory.is_database_path(path):
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
             applied, _, _ = read_consistent_index(view.get)
         if warning := unapplied_changes_warning(directory.path, applied):

@@ -12,8 +12,8 @@ import sys
 import sysconfig
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from glob import glob
 
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, DataDirectory
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.util.effective_user import User, effective_user
@@ -26,10 +26,10 @@ def as_member_owner(data_dir: str, wal_dir: str = "") -> AbstractContextManager[
     The data directory itself may be a mount point that belongs to root, whichever user runs the member.
     """
     directory = DataDirectory(data_dir, wal_dir)
-    if os.geteuid() or not os.path.isdir(directory.member):
+    if os.geteuid() or not paths.is_directory(directory.member):
         return nullcontext()
-    paths = [directory.member, *_store_paths(directory.store), *_with_files(directory.wal)]
-    return as_owner(list(filter(os.path.exists, paths)))
+    outputs = [directory.member, *_store_paths(directory.store), *_with_files(directory.wal)]
+    return as_owner(list(filter(paths.exists, outputs)))
 
 
 def as_new_member_owner(data_dir: str, wal_dir: str, inputs: Sequence[str]) -> AbstractContextManager[None]:
@@ -59,7 +59,7 @@ def as_owner(outputs: Sequence[str], inputs: Sequence[str] = (), warns: bool = T
             code = [sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), __file__]
             needs = [(_nearest_existing(path), os.W_OK, "write to") for path in outputs]
             read_paths = [*(path for one in inputs for path in _with_files(one)), *code]
-            needs += [(path, os.R_OK, "read") for path in read_paths if os.path.exists(path)]
+            needs += [(path, os.R_OK, "read") for path in read_paths if paths.exists(path)]
             if obstacle := _become(user, needs, stack):
                 stack.close()
                 if warns:
@@ -94,7 +94,7 @@ def _has_vanished(path: str) -> bool:
 
 def _nearest_existing(path: str) -> str:
     path = os.path.realpath(path)
-    while not os.path.exists(path):
+    while not paths.exists(path):
         path = os.path.dirname(path)
     return path
 
@@ -108,5 +108,9 @@ def _store_paths(store: StoreDirectory) -> Iterator[str]:
 
 def _with_files(directory: str) -> list[str]:
     """Return a directory and its files, except for the hidden ones that a member has set aside."""
-    paths = (os.path.join(directory, name) for name in glob("*", root_dir=directory))
-    return [directory, *filter(os.path.isfile, paths)]
+    try:
+        names = os.listdir(directory) if paths.is_directory(directory) else []
+    except PermissionError:  # The check of the directory itself reports this.
+        names = []
+    entries = (os.path.join(directory, name) for name in names if not name.startswith("."))
+    return [directory, *filter(paths.is_file, entries)]

@@ -18,6 +18,7 @@ from twistedetcd.cli.utl.dump import COMPACTION_MARKER_KEYS, dump_records
 from twistedetcd.cli.utl.stores import locate_store_directory, require_path_exists
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.errors import BackendError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
@@ -63,16 +64,16 @@ def salvage_lines(path: str, selection: KeySelection, notify: Callable[[str], No
 
 def _open_store(path: str, stack: ExitStack, skipped_pages: set[int]) -> Callable[[bytes], Iterable[Pair]]:
     """Lock the store that ``path`` leads to, and return a function that reads a bucket."""
-    if not os.path.isfile(path):
+    if not paths.is_file(path):
         set_aside = DataDirectory.of_member(path).store
-        directory = set_aside if os.path.isdir(set_aside.path) else locate_store_directory(path)
+        directory = set_aside if paths.is_directory(set_aside.path) else locate_store_directory(path)
         location = read_active_store_marker(directory)
         if location is None or location.name not in ("lmdb", "berkeleydb"):
             raise MemberError(f"{path} holds no store of the backend lmdb or berkeleydb")
         location = _prefer_received_store(directory, location)
         parent = store_path(directory, location)
         if location.name == "berkeleydb":
-            if os.path.exists(lock := os.path.join(parent, LOCK_FILE)):
+            if paths.exists(lock := os.path.join(parent, LOCK_FILE)):
                 stack.callback(os.close, lock_database(lock, path, shared=True))
             descriptor = os.open(os.path.join(parent, BERKELEYDB_FILE_NAME), os.O_RDONLY)
             stack.callback(os.close, descriptor)

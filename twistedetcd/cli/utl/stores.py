@@ -13,6 +13,7 @@ from zope.interface import implementer
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
 from twistedetcd.cli.utl.ownership import as_owner_for_reading
 from twistedetcd.errors import BackendError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
@@ -244,7 +245,7 @@ def open_store_read_only(path: str) -> Iterator[OpenedDatabase]:
     is_unreadable_store = (
         path == directory.database and database_is_lmdb(directory) and not is_lmdb_file(path)
     )
-    if (is_unreadable_store or not os.path.isfile(path)) and (location := find_active_store(directory)):
+    if (is_unreadable_store or not paths.is_file(path)) and (location := find_active_store(directory)):
         with open_starting_store(directory, location) as backend:
             yield _describe_opened_backend(backend, path)
         return

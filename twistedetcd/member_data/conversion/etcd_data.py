@@ -28,6 +28,7 @@ from twistedetcd.cluster.version import (
     check_version_not_older,
 )
 from twistedetcd.errors import MemberError, NameTooLongError, WALSnapshotError
+from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, adding_path_to_errors
 from twistedetcd.files.space import WAL_RESERVE_BYTES, missing_space_bytes, require_free_space
 from twistedetcd.files.store_directory import StoreDirectory
@@ -139,7 +140,7 @@ def read_etcd_data(snap_dir: str, wal_dir: str, keep_applied: bool = False, forc
         )
     if index < snapshot.index:
         index, path = snapshot.index, os.path.join(snap_dir, f"{snapshot.index:016x}.snap.db")
-        if not os.path.exists(path):
+        if not paths.exists(path):
             raise MemberError(
                 f"etcd's database is older than its last snapshot, and {path} is missing; "
                 "use another member's data or a backup"

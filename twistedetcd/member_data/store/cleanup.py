@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterable
 
 from twistedetcd.config.plugins import installed_plugins
+from twistedetcd.files import paths
 from twistedetcd.files.removal import remove_path_gradually
 from twistedetcd.files.store_directory import (
     BACKEND_MARKER_FILE_NAME,
@@ -48,7 +49,7 @@ def remove_inactive_stores(directory: StoreDirectory) -> None:
 
 def remove_leftover_twistedetcd_stores(directory: StoreDirectory) -> None:
     """Remove what is left of this server's stores from a directory whose database is etcd's."""
-    if not os.path.exists(directory.backend_marker_path):
+    if not paths.exists(directory.backend_marker_path):
         check_store_marker_not_missing(directory)
     elif read_active_store_marker(directory) is None:
         for path in [*map(directory.child, directory.subdirectories()), *backend_file_paths(directory, "")]:
@@ -93,9 +94,9 @@ def backend_file_paths(directory: StoreDirectory, subdirectory: str) -> list[str
     return [directory.child(name) for name in sorted(names.intersection(os.listdir(directory.path)))]
 
 
-def remove_paths_logging_errors(paths: Iterable[str]) -> None:
+def remove_paths_logging_errors(unused: Iterable[str]) -> None:
     """Remove files and directories; what cannot be removed is logged."""
-    for path in paths:
+    for path in unused:
         try:
             remove_path_gradually(path)
         except OSError as error:

@@ -9,12 +9,12 @@ etcd's database.
 
 from __future__ import annotations
 
-import os
 import re
 from contextlib import suppress
 
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, is_lmdb_file
 from twistedetcd.errors import DataDamagedError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.store_directory import (
     BACKEND_MARKER_FILE_NAME,
     StoreDirectory,
@@ -52,7 +52,7 @@ def read_active_store_marker(directory: StoreDirectory) -> StoreLocation | None:
 def store_path(directory: StoreDirectory, location: StoreLocation) -> str:
     """Return the directory of a store, or raise `MemberError` if it is missing."""
     path = directory.child(location.subdirectory)
-    if not os.path.isdir(path):
+    if not paths.is_directory(path):
         raise MemberError(
             f"{directory.backend_marker_path} names the store in {path}, which is missing; "
             "put the store back, or replace this member"
@@ -83,14 +83,14 @@ def has_unmarked_store(directory: StoreDirectory) -> bool:
 
 def has_top_level_lmdb_store(directory: StoreDirectory) -> bool:
     """Return whether an LMDB store is directly in the directory, under either of its names."""
-    return database_is_lmdb(directory) or os.path.exists(directory.child(LMDB_FILE_NAME))
+    return database_is_lmdb(directory) or paths.exists(directory.child(LMDB_FILE_NAME))
 
 
 def database_is_lmdb(directory: StoreDirectory) -> bool:
     """Return whether ``db`` is an LMDB store, even one that has lost its header."""
     if is_lmdb_file(directory.database):
         return True
-    if not os.path.isfile(directory.database) or os.path.exists(directory.child(LMDB_FILE_NAME)):
+    if not paths.is_file(directory.database) or paths.exists(directory.child(LMDB_FILE_NAME)):
         return False
     with suppress(FileNotFoundError), open(directory.backend_marker_path, "rb") as marker:
         # Where the marker names ``db``, only a complete bbolt file ever replaces it.
@@ -105,4 +105,4 @@ def _has_bbolt_magic(path: str) -> bool:
 
 def has_etcd_database(directory: StoreDirectory) -> bool:
     """Return whether ``member/snap`` has a ``db`` file that is not an LMDB store."""
-    return os.path.isfile(directory.database) and not database_is_lmdb(directory)
+    return paths.is_file(directory.database) and not database_is_lmdb(directory)

@@ -10,6 +10,7 @@ from twistedetcd.backends.lmdb import LMDB_FILE_NAME, has_lmdb_magic, is_lmdb_fi
 from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import BackendError, DataMissingError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
 from twistedetcd.interfaces import IBackendFactory
@@ -90,7 +91,7 @@ def is_absent(directory: StoreDirectory, location: StoreLocation) -> bool:
         # LMDB fills an empty file with a new store, and a crash during the first start can leave one.
         if size or name != LMDB_FILE_NAME:
             return False
-    return bool(names) or not os.path.exists(directory.child(location.subdirectory))
+    return bool(names) or not paths.exists(directory.child(location.subdirectory))
 
 
 def _data_file_names(backend: str) -> tuple[str, ...]:

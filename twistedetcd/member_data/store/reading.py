@@ -10,6 +10,7 @@ from typing import Any
 from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import BackendError, StoreDamagedError
+from twistedetcd.files import paths
 from twistedetcd.files.copies import is_tree_writable, temporary_copy
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.store_directory import (
@@ -72,7 +73,7 @@ def _try_open_backend_read_only(factory: Any, path: str) -> IBackend | None:
 def _temporary_store_copy(path: str) -> Iterator[str]:
     """Copy a store, without the raft snapshots and other stores next to it, and without its permissions."""
     with ExitStack() as stack:
-        if os.path.exists(
+        if paths.exists(
             lock := os.path.join(path, DATABASE_FILE if database_is_lmdb(StoreDirectory(path)) else LOCK_FILE)
         ):
             stack.callback(os.close, lock_database(lock, path, shared=True))

@@ -16,6 +16,7 @@ from threading import current_thread, main_thread
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError, StoreInDoubtError
+from twistedetcd.files import paths
 from twistedetcd.files.removal import remove_path_gradually
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -113,7 +114,7 @@ class ReplacementStore:
         numbers = _subdirectory_number_counter if is_path_reused else count(old_number + 1)
         while True:
             name = subdirectory_name(next(numbers))
-            if not self._is_online and not os.path.exists(directory.snapshot_index_path(name)):
+            if not self._is_online and not paths.exists(directory.snapshot_index_path(name)):
                 directory.discard(directory.child(name))  # left by an interrupted defragmentation
             with suppress(FileExistsError):
                 os.mkdir(directory.child(name), 0o700)
@@ -206,7 +207,7 @@ class ReplacementStore:
     def _forget_snapshot(self, subdirectory: str) -> None:
         """Keep `find_snapshot` from taking a partly removed duplicate for the store that the WAL records."""
         directory = self._store_directory
-        if os.path.exists(path := directory.snapshot_index_path(subdirectory)):
+        if paths.exists(path := directory.snapshot_index_path(subdirectory)):
             directory.files.remove(path)
             directory.files.sync_directory(directory.child(subdirectory))
 

@@ -9,6 +9,7 @@ from typing import Any
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, select_lmdb_format
 from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import BackendError, MemberError
+from twistedetcd.files import paths
 from twistedetcd.files.store_directory import (
     StoreDirectory,
     StoreLocation,
@@ -164,7 +165,7 @@ def find_active_store(directory: StoreDirectory) -> StoreLocation | None:
     if (
         marked is not None
         and marked.subdirectory
-        and os.path.exists(directory.child(LMDB_FILE_NAME))
+        and paths.exists(directory.child(LMDB_FILE_NAME))
         and marked.name in installed_plugins(IBackendFactory)
         and _read_consistent_index(directory, legacy_location) > _read_consistent_index(directory, marked)
     ):

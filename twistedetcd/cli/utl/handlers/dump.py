@@ -20,6 +20,7 @@ from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.errors import StoreDamagedError
+from twistedetcd.files import paths
 
 
 def run_dump(arguments: ParsedCommandLine) -> None:
@@ -55,7 +56,7 @@ def run_dump(arguments: ParsedCommandLine) -> None:
 def _verified_dump_lines(path: str, selection: KeySelection) -> Iterator[str]:
     try:
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
-            if os.path.isfile(path) and has_sha256_trailer(path):
+            if paths.is_file(path) and has_sha256_trailer(path):
                 verify_sha256_trailer(path)
             verify_backend(store.backend, path)
             yield from dump_lines(view, selection)

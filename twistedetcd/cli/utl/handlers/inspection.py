@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-
 from twistedetcd.cli.utl import logs
 from twistedetcd.cli.utl.arguments import (
     ParsedCommandLine,
@@ -13,6 +11,7 @@ from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
 from twistedetcd.errors import MemberError, StoreDamagedError
+from twistedetcd.files import paths
 from twistedetcd.files.data_directory import DataDirectory
 
 
@@ -23,7 +22,7 @@ def run_snapshot_status(arguments: ParsedCommandLine) -> str:
         verify_backend(store.backend, path)
         text = format_snapshot_status(compute_database_status(store), arguments.flags["write-out"])
     # A member's own database never has a digest.
-    if os.path.isfile(path) and (has_sha256_trailer(path) or not DataDirectory.is_database_path(path)):
+    if paths.is_file(path) and (has_sha256_trailer(path) or not DataDirectory.is_database_path(path)):
         try:
             verify_sha256_trailer(path)
         except MemberError as error:
