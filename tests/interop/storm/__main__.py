@@ -11,7 +11,7 @@ from random import randrange
 from tempfile import mkdtemp
 from unittest import SkipTest
 
-from tests.interop.drills.cluster import CHECKOUT, find_program
+from tests.interop.drills.cluster import CHECKOUT, find_source
 from tests.interop.storm.cluster import BACKENDS, StormCluster, require_tools
 from tests.interop.storm.run import run_storm
 from tests.interop.storm.schedule import JOBS
@@ -34,14 +34,14 @@ def main() -> None:
     try:
         for backend in arguments.backends:
             require_tools(backend)
-        program = find_program(arguments.server, directory / "source")
+        source = find_source(arguments.server, directory / "source")
     except SkipTest as error:
         shutil.rmtree(directory)
         parser.error(str(error))
     print(f"The members' logs and data are in {directory}, which is removed if the storm passes.")
     for size, backend in product(arguments.members, arguments.backends):
         print(f"--members={size} --backends={backend} --seed={arguments.seed}", flush=True)
-        with closing(StormCluster(directory / f"{size}-{backend}", size, backend, program)) as cluster:
+        with closing(StormCluster(directory / f"{size}-{backend}", size, backend, source)) as cluster:
             report = run_storm(cluster, arguments.seconds, arguments.seed, jobs)
         for line in report.summary:
             print(f"  {line}", flush=True)

@@ -11,6 +11,8 @@ HANG_SECONDS = 45
 DIGEST_BYTES = sha256().digest_size
 ESSENTIAL_JOBS = "put", "compact", "defragment"
 """These succeed many times even in a short storm.  Without them, it would pass and prove nothing."""
+FORBIDDEN_WARNING_KINDS = "damage", "divergence"
+"""No job or fault of the storm damages a store, or makes the members' data differ."""
 
 
 class ViolationError(AssertionError):
@@ -71,14 +73,14 @@ def check_exit(name: str, status: int | None, sent_signal: int | None, log: str)
 
 
 def check_log(name: str, log: str) -> None:
-    """Check that a member has logged no traceback, fatal error or damage, and nothing but JSON."""
+    """Check that a member has logged no traceback, fatal error or forbidden warning, and nothing but JSON."""
     for line in log.splitlines():
         try:
             entry = json.loads(line)
         except ValueError:
             raise ViolationError(f"{name} printed {line}") from None
         is_fatal = entry["level"] in ("panic", "fatal")
-        if is_fatal or "Traceback" in line or entry.get("warning-kind") == "damage":
+        if is_fatal or "Traceback" in line or entry.get("warning-kind") in FORBIDDEN_WARNING_KINDS:
             raise ViolationError(f"{name} logged {line}")
 
 

@@ -2,7 +2,6 @@
 
 import shutil
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 from signal import SIGKILL
 from threading import Lock
@@ -10,8 +9,9 @@ from threading import Lock
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import Members
+from tests.interop.fork_server import ROOT
 from tests.interop.proxy import Proxy
-from tests.interop.servers import run, script
+from tests.interop.servers import run
 from tests.interop.storm.checks import check_exit
 from twistedetcd.backends import berkeleydb
 
@@ -53,7 +53,7 @@ class StormCluster(Members):
         directory: Holds all files; must not exist.
         size: The number of members.
         backend: The value of ``--backend``.
-        program: The command to run instead of twistedetcd.
+        source: The source tree of the members.
 
     Attributes:
         target: The backup directory that the members share.
@@ -62,11 +62,14 @@ class StormCluster(Members):
         isolated: The member that is cut off from the others, if any.
     """
 
-    def __init__(self, directory: Path, size: int, backend: str, program: Sequence[str] = ()) -> None:
+    def __init__(self, directory: Path, size: int, backend: str, source: Path = ROOT) -> None:
         self.target = directory / "backup"
         self.target.mkdir(parents=True)
         library = directory / "slow_sync.so"
         run("gcc", "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_name("slow_sync.c")))
+        self._breaches_file = directory / "breaches"
+        self._breaches_file.touch()
+        member = str(Path(__file__).with_name("checked_member.py")), str(source), str(self._breaches_file)
         self.proxy = Proxy(self._process_ids)
         self.fault_lock = Lock()
         self.isolated: str | None = None
@@ -74,7 +77,7 @@ class StormCluster(Members):
             str(directory),
             names=[f"m{number + 1}" for number in range(size)],
             flags=[*FLAGS, f"--backend={backend}", f"--backup-to={self.target}"],
-            program=["env", f"LD_PRELOAD={library}", *(program or [script("twistedetcd")])],
+            program=["env", f"LD_PRELOAD={library}", sys.executable, *member],
             tls=False,
             proxied=self.proxy.before,
         )
@@ -109,6 +112,10 @@ class StormCluster(Members):
             status = process.poll() if process else None
             if status is not None and process is server.process:  # Otherwise a job has just stopped it.
                 check_exit(name, status, None, self._read_current_log(name))
+
+    def read_breaches(self) -> list[str]:
+        """Return the promises to plugins that the members have broken."""
+        return sorted(set(self._breaches_file.read_text().splitlines()))
 
     def read_log(self, name: str) -> str:
         """Return what all processes of a member have logged."""

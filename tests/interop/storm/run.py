@@ -50,4 +50,4 @@ def run_storm(cluster: StormCluster, seconds: float, seed: int, jobs: Mapping[st
     for event, message in COUNTED_LOG_MESSAGES.items():
         summary.append(f"{event}: {sum(log.count(message) for log in logs.values())}")
     summary.append(f"{ledger.revision} revisions; {len(ledger.states)} reads and snapshots verified")
-    return Report(storm.problems, summary)
+    return Report([*storm.problems, *cluster.read_breaches()], summary)

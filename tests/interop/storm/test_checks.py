@@ -167,12 +167,13 @@ class MemberTests(CheckCase):
         for status, sent_signal in (0, None), (-SIGKILL, None), (1, SIGTERM):
             self.assert_violation("the cause", checks.check_exit, "m1", status, sent_signal, log)
 
-    def test_log_may_have_warnings_and_errors_but_no_sign_of_a_bug_or_of_damage(self):
+    def test_log_may_have_warnings_and_errors_but_no_sign_of_a_bug_damage_or_divergence(self):
         checks.check_log("m1", log_line("error") + log_line("warn", **{"warning-kind": "quota"}))
         for line in (
             log_line("error", msg="failed\nTraceback (most recent call last):"),
             log_line("fatal"),
             log_line("warn", **{"warning-kind": "damage"}),
+            log_line("warn", **{"warning-kind": "divergence"}),
             "Segmentation fault\n",
         ):
             self.assert_violation(line.strip(), checks.check_log, "m1", log_line() + line)

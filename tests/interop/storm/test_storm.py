@@ -5,7 +5,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.drills.cluster import find_program
+from tests.interop.drills.cluster import find_source
+from tests.interop.fork_server import ROOT
 from tests.interop.releases import ELEVENTH_RELEASE
 from tests.interop.storm.cluster import StormCluster, require_tools
 from tests.interop.storm.run import run_storm
@@ -19,9 +20,9 @@ DETECTION_SECONDS_MAX = 900
 
 @if_long
 class StormTests(SynchronousTestCase):
-    def find_problems(self, size, backend, seconds=SECONDS, program=()):
+    def find_problems(self, size, backend, seconds=SECONDS, source=ROOT):
         require_tools(backend)
-        with closing(StormCluster(Path(self.mktemp()).absolute(), size, backend, program)) as cluster:
+        with closing(StormCluster(Path(self.mktemp()).absolute(), size, backend, source)) as cluster:
             return run_storm(cluster, seconds, SEED).problems
 
     def test_one_member_on_lmdb_passes(self):
@@ -37,6 +38,6 @@ class StormTests(SynchronousTestCase):
         self.assertEqual([], self.find_problems(3, "berkeleydb"))
 
     def test_release_whose_defragmentation_can_lose_a_batch_fails(self):
-        program = find_program(ELEVENTH_RELEASE, Path(self.mktemp()))
-        problems = self.find_problems(1, "lmdb", DETECTION_SECONDS_MAX, program)
+        source = find_source(ELEVENTH_RELEASE, Path(self.mktemp()))
+        problems = self.find_problems(1, "lmdb", DETECTION_SECONDS_MAX, source)
         self.assertRegex("\n".join(problems), "is damaged|sent revision|last write of that key")
