@@ -1,0 +1,258 @@
+"""Members whose disks went back in time follow the manual's commands, as printed."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+from tests.interop.backing_up import wait_for_log
+from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
+from tests.interop.procedures import steps_of
+from tests.interop.self_managing import AUTO, eventually
+from tests.interop.servers import ENVIRONMENT, script, wait_until
+from tests.tiers import if_long
+from twistedetcd import sync
+from twistedetcd.pb.rpc_pb2 import CompactionRequest, PutRequest
+
+NAMES = ("m1", "m2", "m3")
+BUMP = 1_000_000_000
+PUTS_IN_FLIGHT = 500
+FREQUENT_CHECKS = {
+    "twistedetcd.server.integrity.comparison.FIRST_DELAY_SECONDS": 0.5,
+    "twistedetcd.server.integrity.comparison.PAUSE_SECONDS_MIN": 0.5,
+    "twistedetcd.server.warning_list.POLL_SECONDS": 0.2,
+}
+
+
+def commands_of(heading):
+    return [command for command, _ in steps_of("emergencies.md", heading)]
+
+
+class RolledBackDisks:
+    """
+    Three members with peer TLS and backups.
+
+    Attributes:
+        is_auto: Whether the cluster manages itself.
+        has_wal_dirs: Whether each member has a separate WAL directory.
+    """
+
+    is_auto = has_wal_dirs = False
+
+    def setUp(self):
+        self.scratch = Path(self.mktemp()).absolute()
+        self.target = self.scratch / "backups"
+        self.target.mkdir(parents=True)
+        flags = [*FAST_ELECTIONS, f"--backup-to={self.target}"]
+        flags += [AUTO] if self.is_auto else ["--strict-reconfig-check=false"]
+        flags += ["--wal-dir=wal"] * self.has_wal_dirs  # in the member's own working directory
+        self.members = self.create_cluster(flags=flags)
+        for server in self.members.servers.values():
+            server.constants = FREQUENT_CHECKS
+        self.members.start()
+        self.wait_for_voters()
+        for name in NAMES:
+            wait_for_log(self.members[name], "saved backup snapshot")
+
+    def connect(self, name):
+        return closing(sync.connect([self.members[name].endpoint], call_seconds=5))
+
+    def put(self, name, key):
+        with self.connect(name) as client:
+            eventually(lambda: client.put(key, "value"), "a put")
+
+    def keys(self, name):
+        with self.connect(name) as client:
+            return {key for key in ("oldest", "older", "newest", "later") if client.get(key)}
+
+    def wait_for_voters(self):
+        wait_until(lambda: sum(not one.isLearner for one in self.members.members().values()) == 3, "voters")
+
+    def volumes(self, name):
+        server = self.members[name]
+        return [server.data, *[server.directory / "wal"] * self.has_wal_dirs]
+
+    def take_disk_snapshot(self, name):
+        self.keys(name)  # A linearizable read shows that the member has all writes.
+        self.members.pause(name)
+        for volume in self.volumes(name):
+            shutil.copytree(volume, volume.with_suffix(".snapshot"))
+        self.members.resume(name)
+
+    def restore_disk(self, name):
+        for volume in self.volumes(name):
+            shutil.rmtree(volume)
+            volume.with_suffix(".snapshot").rename(volume)
+
+    def stop_all(self):
+        for name in self.members.live:
+            self.members.stop(name)
+
+    def run_command(self, command, host="m1", status=0):
+        """Run a command of the manual with this cluster's paths and addresses, and return its output."""
+        if command == "systemctl stop etcd":
+            self.members.stop(host)
+            return ""
+        data, *wal_dirs = (shlex.quote(str(volume)) for volume in self.volumes(host))
+        if " recover /var/lib/etcd" in command:
+            command += "".join(f" --wal-dir={wal_dir}" for wal_dir in wal_dirs)
+        for printed, actual in {
+            "sudo -u etcd ": "",
+            "/opt/twistedetcd/bin/": "",
+            "NUMBER": str(BUMP),
+            "https://10.0.0.1:2379": self.members["m1"].endpoint,
+            "/var/lib/etcd": data,
+            "s3://bucket/etcd": shlex.quote(str(self.target)),
+        }.items():
+            command = command.replace(printed, actual)
+        environment = {
+            **ENVIRONMENT,
+            "PATH": f"{Path(script('x')).parent}{os.pathsep}{os.environ['PATH']}",
+            "ETCDCTL_ENDPOINTS": ",".join(self.members[name].endpoint for name in NAMES),
+        }
+        done = subprocess.run(
+            command,
+            shell=True,
+            cwd=self.scratch,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
+        self.assertEqual(status, done.returncode, f"{command}: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def replace(self, name):
+        """Start a member without its data, after adding it to a static cluster."""
+        members = self.members
+        for volume in self.volumes(name):
+            shutil.rmtree(volume)
+        if self.is_auto:
+            members[name].start()
+            return
+        with self.connect(members.leader()) as client:
+            for member in client.members():
+                if member.name == name:
+                    client.remove_member(member.ID)
+            eventually(lambda: client.add_member([members.peer_url(name)]), "the addition")
+        members[name].start(
+            members.initial_cluster([*members.live, name]), "--initial-cluster-state=existing"
+        )
+
+    def rebuild_from(self, newest):
+        """Follow steps 3 to 7 of the procedure for disk snapshots."""
+        *_, recover, check_hashes = commands_of("Restoring disk snapshots")
+        self.run_command(recover, newest)
+        self.members.start(newest)
+        for name in NAMES:
+            if name != newest:
+                self.replace(name)
+        self.wait_for_voters()
+        self.members.hashes()
+        hashes = [line.split(", ")[1] for line in self.run_command(check_hashes).splitlines()]
+        self.assertEqual([hashes[0]] * 3, hashes)
+        self.assertGreater(self.members.status(newest).header.revision, BUMP)
+
+    def warnings(self):
+        command = [script("twistedetcdctl"), f"--endpoints={self.members['m1'].endpoint}", "check", "cluster"]
+        return subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=60).stdout
+
+    def test_cluster_is_rebuilt_from_the_newest_of_three_disk_snapshots(self):
+        for name, key in (("m1", "oldest"), ("m3", "older"), ("m2", "newest")):
+            if key == "newest":  # Freezing a machine for its snapshot can cause an election.
+                old_leader = self.members.leader()
+                self.members.stop(old_leader)
+                self.members.start(old_leader)
+            self.put(name, key)
+            self.take_disk_snapshot(name)
+        self.put("m1", "later")
+        self.stop_all()
+        list_backups, compare, *_ = commands_of("Restoring disk snapshots")
+        self.run_command(list_backups)
+        for name in NAMES:
+            self.restore_disk(name)
+            for volume, suffix in zip(self.volumes(name), ("etcd", "wal"), strict=False):
+                shutil.copytree(volume, self.scratch / f"{name}.{suffix}")
+        compare += " --wal-dir=m1.wal,m2.wal,m3.wal" * self.has_wal_dirs
+        self.assertIn("With --yes m2.etcd ", self.run_command(compare))
+        self.rebuild_from("m2")
+        for name in NAMES:
+            self.assertEqual({"oldest", "older", "newest"}, self.keys(name))
+            self.assertNotIn("divergence", self.members[name].log.read_text())
+
+    def roll_back_the_majority(self, lost_revisions):
+        """Restore ``m1`` and ``m2``, so that only ``m3`` has the later revisions and their compaction."""
+        members = self.members
+        self.put("m1", "oldest")
+        for name in ("m1", "m2"):
+            self.take_disk_snapshot(name)
+        put = members[members.leader()].channel.unary_unary(PUT)
+        request = PutRequest(key=b"counter").SerializeToString()
+        for _ in range(lost_revisions // PUTS_IN_FLIGHT):
+            for response in [put.future(request, timeout=60) for _ in range(PUTS_IN_FLIGHT)]:
+                response.result()
+        with self.connect("m3") as client:
+            revision = client.put("newest", "value")
+        members["m3"].call("/etcdserverpb.KV/Compact", CompactionRequest(revision=revision, physical=True))
+        lost_term = members.status("m3").raftTerm
+        for name in reversed(NAMES):
+            members.kill(name)
+        for name in ("m1", "m2"):
+            self.restore_disk(name)
+        members.start("m1", "m2")
+        while members.status("m1").raftTerm <= lost_term:  # Otherwise m3 would be elected.
+            self.stop_all()
+            members.start("m1", "m2")
+        self.put("m1", "later")
+        members["m3"].run()
+        wait_until(lambda: "divergence" in self.warnings(), "the warning")
+
+    def save_and_compare_both_sides(self):
+        """Follow steps 1 to 4 of the advice, and return the command of step 6."""
+        check, stop, export, save, *dumps, diff, revert = commands_of("The members disagree")
+        report = self.run_command(check, status=1)
+        self.assertRegex(report, r"divergence: This member's data differs from that of m3\. Save")
+        self.assertIn('see "The members disagree" in docs/emergencies.md', report)
+        for command in (stop, export, save, *dumps):
+            self.run_command(command, "m3")
+        differences = self.run_command(diff, status=1)
+        self.assertEqual(
+            [("<", "later"), (">", "counter"), (">", "newest")],
+            sorted(re.findall(r'^([<>]) \{"key":"(\w+)"', differences, re.MULTILINE)),
+        )
+        return revert
+
+    def test_majority_is_kept_and_gets_the_keys_of_a_member_that_was_hours_ahead(self):
+        self.roll_back_the_majority(lost_revisions=20_000)
+        revert = self.save_and_compare_both_sides()
+        self.replace("m3")
+        self.wait_for_voters()
+        wait_until(lambda: "divergence" not in self.warnings(), "the end of the warning")
+        self.run_command(f"{revert} --yes")
+        self.assertEqual({"oldest", "newest", "later"}, self.keys("m3"))
+
+    @if_long
+    def test_member_that_differs_is_kept(self):
+        self.roll_back_the_majority(lost_revisions=PUTS_IN_FLIGHT)
+        self.save_and_compare_both_sides()
+        self.stop_all()
+        self.rebuild_from("m3")
+        self.assertEqual({"oldest", "newest"}, self.keys("m1"))
+        self.assertNotIn("divergence", self.warnings())
+
+
+class StaticTests(RolledBackDisks, ClusterCase):
+    pass
+
+
+@if_long
+class SelfManagingTests(RolledBackDisks, ClusterCase):
+    is_auto = True
+
+
+@if_long
+class SeparateWALTests(RolledBackDisks, ClusterCase):
+    has_wal_dirs = True
