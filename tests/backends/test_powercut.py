@@ -251,7 +251,7 @@ class FailedCallTests(PowerCutCase):
 
     def check_failure(self, name: str, number: int) -> None:
         # Berkeley DB repeats most calls after EIO, which would leave its handling of errors untested.
-        error = {**dict.fromkeys(SYNCS, "EIO"), **dict.fromkeys(WRITES, "ENOSPC")}.get(name, "ENOMEM")
+        error = {**dict.fromkeys(SYNCS, "EIO"), **dict.fromkeys(WRITES, "ENOSPC")}.get(name, "ESTALE")
         options = ("-e", f"trace={CALLS},{name}", "-e", f"inject={name}:error={error}:when={number}")
         directory = self.copy_initial_store()
         disk = Disk(str(directory), self.sectors[self.factory])
@@ -284,6 +284,10 @@ class FailedCallTests(PowerCutCase):
         self.prepare(BERKELEYDB, needs_recovery=True)
         syncs = self.find_calls(["fdatasync"])
         self.check_failures([*syncs[:2], syncs[len(syncs) // 2], *syncs[-4:-2]])
+
+    def test_berkeleydb_store_is_not_damaged_if_its_recovery_cannot_list_the_log_files(self) -> None:
+        self.prepare(BERKELEYDB, needs_recovery=True)
+        self.check_failures(self.find_calls(["getdents64"])[2:6:2])  # The first listing is the backend's own.
 
     def test_berkeleydb_syncs_the_name_of_a_new_log_file_before_it_acknowledges_a_batch(self) -> None:
         directory = self.make_directory()

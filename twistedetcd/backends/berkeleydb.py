@@ -39,6 +39,7 @@ from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
 from twistedetcd.backends.undo import IUndoReadTransaction, UndoLog
 from twistedetcd.errors import BackendError, StoreDamagedError
 from twistedetcd.files import paths
+from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.interfaces import (
     Batch,
     IBackend,
@@ -157,53 +158,48 @@ class BerkeleyDBBackend:
     def __init__(self, directory: str, cache_bytes: int = DEFAULT_CACHE_BYTES) -> None:
         self.path = home = os.path.join(directory, _ENVIRONMENT_DIRECTORY)
         self._directory_lock = locked(os.path.join(directory, LOCK_FILE), home)
-        self.environment = db.DBEnv()
         self.environment_mutex = FairLock()
         """Guards the file and the undo logs."""
         self._undo_logs: list[UndoLog] = []
         """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
-        self._file_path = path = os.path.join(directory, BERKELEYDB_FILE_NAME)
+        self._file_path = os.path.join(directory, BERKELEYDB_FILE_NAME)
         self._has_written = False
-        self._failure = ""
-        """The message of the error that has ended all I/O, if any."""
         self._durable_log_file_number = 0
         """The newest transaction log file whose name is known to be durable."""
         try:
-            _prepare_environment_directory(home)
-            if paths.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
-                raise store_damaged_error(home, "its file is truncated")
-            self._recover(cache_bytes)
-            if paths.exists(path) and has_lost_pages(path):
-                raise store_damaged_error(home, "pages are missing or overwritten")
-            self.record_file = RecordFile(self.environment)
-            self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
-        except StoreDamagedError:
-            self.close()
-            raise
-        except (db.DBError, OSError) as error:
             try:
-                raise self._translate_open_error(error) from error
-            finally:
-                self._stop_all_io(error)
-                self.close()
+                self._open_environment(cache_bytes)
+            except StoreDamagedError:
+                # Berkeley DB hides an I/O error during its recovery, and the unrecovered file then looks
+                # damaged.  Only real damage is certain to stop the next recovery too.
+                self._open_environment(cache_bytes)
+        except BaseException:
+            os.close(self._directory_lock)
+            raise
 
-    def _recover(self, cache_bytes: int) -> None:
-        """
-        Open the environment, and try a second time before its file counts as damaged.
-
-        A failed recovery does not report its cause.  If an I/O error has interrupted it, the file fails
-        verification just as a damaged one does.  But only damage is certain to stop the next recovery too.
-        """
+    def _open_environment(self, cache_bytes: int) -> None:
+        """Open and recover the environment.  After a failure it is closed, without any further write."""
+        self.environment = db.DBEnv()
+        self._failure = ""
+        """The message of the error that has ended all I/O, if any."""
+        home, path = self.path, self._file_path
         try:
-            _open_and_recover(self.environment, self.path, cache_bytes)
-        except db.DBError as error:
-            if not is_caused_by_damage(error, self._file_path):
-                raise
+            try:
+                _prepare_environment_directory(home)
+                if paths.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
+                    raise store_damaged_error(home, "its file is truncated")
+                _open_and_recover(self.environment, home, cache_bytes)
+                if paths.exists(path) and has_lost_pages(path):
+                    raise store_damaged_error(home, "pages are missing or overwritten")
+                self.record_file = RecordFile(self.environment)
+                self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
+            except (db.DBError, OSError) as error:
+                raise self._translate_open_error(error) from error
+        except Exception as error:
+            self._stop_all_io(error)
             with suppress(db.DBError):
                 self.environment.close()
-            self.environment = db.DBEnv()
-            _prepare_environment_directory(self.path)
-            _open_and_recover(self.environment, self.path, cache_bytes)
+            raise
 
     def _translate_open_error(self, error: Exception) -> BackendError:
         message = _db_error_message(error)
@@ -336,8 +332,8 @@ class BerkeleyDBBackend:
         # An error here loses nothing: every commit is in the transaction log, which the next start replays.
         try:
             self.environment.txn_checkpoint()  # avoids log replay at the next start
-            if self._undo_logs:  # Otherwise the file has not been opened.
-                self.record_file.close()
+            self.record_file.close()
+            self.environment.memp_sync()  # Closing would write these pages even after a failed sync.
         except db.DBError as error:
             self._stop_all_io(error)
         with suppress(db.DBError):
@@ -374,7 +370,7 @@ def _prepare_environment_directory(home: str) -> None:
     After a failed fsync, Linux keeps unwritten pages cached and marks them clean.  Eviction makes recovery
     see what is really on disk and redo the lost writes.
     """
-    os.makedirs(home, mode=0o700, exist_ok=True)
+    LOCAL_FILES.make_directory(home)
     for name in os.listdir(home):
         if name.startswith("__db."):  # temporary pages left by an earlier process
             os.remove(os.path.join(home, name))

@@ -34,7 +34,7 @@ _META_BYTES = 512  # The checksum of a meta page covers only so much of it.
 _SCAN_BYTES = 256 * PAGE_BYTES
 _LOW_DISK_BYTES = 32 << 20  # two transaction log files
 _SYSTEM_ERRORS = (
-    *(errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS),
+    *(errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.ESTALE),
     *(errno.EACCES, errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
 )
 _LOG_MISMATCH_MESSAGE_IDS = ("BDB2506", "BDB2509")  # The file refers to records that the log does not have.
