@@ -179,13 +179,15 @@ class DirectoryTarget:
         self.member_directories: tuple[str, ...] = ()
         self._root_directory = root
         self._files = LocalFiles()
+        self._unfinished_directories: set[Path] = set()
+        """The directories whose creation has failed.  They may exist, but without a durable name."""
 
     def write(self, name: str, content: IO[bytes]) -> None:
         path, partial = self._root_directory / name, self._root_directory / (name + PARTIAL_SUFFIX)
-        if not self._files.exists(str(path.parent)):
+        if path.parent in self._unfinished_directories or not self._files.exists(str(path.parent)):
             if self._must_exist:
                 self._require_root_directory()
-            make_directory(self._files, str(path.parent))
+            self._make_directory(path.parent)
         self._require_free_space(str(path.parent), content)
         # The file gets its name only once its content is durable, so a crash leaves at most a partial file.
         try:
@@ -199,6 +201,11 @@ class DirectoryTarget:
         finally:
             partial.unlink(missing_ok=True)
         self._files.sync_directory(str(path.parent))
+
+    def _make_directory(self, directory: Path) -> None:
+        self._unfinished_directories.add(directory)
+        make_directory(self._files, str(directory))
+        self._unfinished_directories.discard(directory)
 
     def _require_root_directory(self) -> None:
         try:

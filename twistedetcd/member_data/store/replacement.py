@@ -190,11 +190,9 @@ class ReplacementStore:
         elif self._old_store_location is not None and self._old_store_location.subdirectory:
             remove_paths_logging_errors([self._store_directory.child(self._old_store_location.subdirectory)])
         else:
-            remove_paths_logging_errors(
-                backend_file_paths(
-                    self._store_directory, "" if self._will_move_to_db_path else self._new_store_subdirectory
-                )
-            )
+            subdirectory = "" if self._will_move_to_db_path else self._new_store_subdirectory
+            with suppress(OSError):  # The switch has succeeded, and the next start removes whatever is left.
+                remove_paths_logging_errors(backend_file_paths(self._store_directory, subdirectory))
 
     def discard(self) -> None:
         """Remove the new backend's files, unless a restart might open them."""

@@ -75,7 +75,8 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
         backend = None
         if location is None and getattr(factory, "durable", True) and not has_unmarked_store(directory):
             backend = _create_in_subdirectory(factory, options, directory)
-            location = read_active_store_marker(directory)
+            if backend is not None:
+                location = StoreLocation(factory.name, subdirectory_name(1))
         if backend is None:
             backend = IBackend(factory.open(path, **options))
         try:
