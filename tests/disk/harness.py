@@ -7,6 +7,7 @@ import dataclasses
 import errno
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -16,7 +17,10 @@ from twisted.python.failure import Failure
 from tests.server.harness import Client, MemberHarness, Writer
 from twistedetcd.apply import request as kinds
 from twistedetcd.config import Config, parse
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import EtcdError, MemberError
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.testing.simulated_files import SimulatedFiles
@@ -40,7 +44,7 @@ class DiskMember(MemberHarness):
         files_kept: The number of WAL segments and snapshots to retain.
         in_thread: Whether the WAL is synced in a thread.
         life: The number of earlier starts.
-        config: The member's configuration.
+        config: The member's configuration.  On `LocalFiles`, it also chooses a real backend.
 
     Attributes:
         syncs: The fake thread that syncs the WAL if ``in_thread`` is set.
@@ -49,7 +53,7 @@ class DiskMember(MemberHarness):
 
     def __init__(
         self,
-        files: SimulatedFiles,
+        files: SimulatedFiles | LocalFiles,
         snapshot_count: int = 10,
         files_kept: int = 5,
         in_thread: bool = False,
@@ -71,9 +75,19 @@ class DiskMember(MemberHarness):
         config = dataclasses.replace(
             config, snapshot_count=snapshot_count, max_wals=files_kept, max_snapshots=files_kept
         )
-        self._assemble(
-            config, files, lambda directory: JournalBackend(files, directory), options, life, backups
-        )
+        open_store, stores = partial(JournalBackend, files), {}
+        if isinstance(files, LocalFiles):
+            open_store = partial(open_backend, config.backend)
+            stores = {
+                "create_replacement_store": partial(ReplacementStore, config.backend, is_online=True),
+                "find_received_store": partial(ReplacementStore.find_snapshot, config.backend),
+            }
+        try:
+            self._assemble(config, files, open_store, options, life, backups, **stores)
+        except BaseException:
+            if stores:  # Real locks do not end with a simulated kill.
+                self._close_files()
+            raise
         self.backend = self.disk.backend
         self._not_ready: list[Failure] = []
 
@@ -120,16 +134,39 @@ class DiskMember(MemberHarness):
 
     def close(self, cut: PowerCut | None = None) -> None:
         """Stop the member cleanly and close its files. After a power cut the last writes may fail."""
-        stopped: Deferred[None] = self.member.stop()
+        try:
+            self.stop_and_close()
+        except (OSError, MemberError):
+            if cut is None or not cut.has_happened:
+                raise
+
+    def stop_and_close(self) -> None:
+        """Stop the member, and close all of its files even if that raises an error."""
+        try:
+            self.wait_for(self.member.stop())
+        finally:
+            self._close_files()
+
+    def wait_for(self, deferred: Deferred[Any], step: Callable[[], object] = lambda: None) -> Any:
+        """Run jobs and timers, calling ``step`` before each, and return or raise the Deferred's result."""
         results: list[Any] = []
-        stopped.addBoth(results.append)
-        self.settle(lambda: bool(results))
-        assert results == [None] or (cut is not None and cut.has_happened), results
-        while self.closers:
-            try:
-                self.closers.pop()()
-            except OSError:
-                assert cut is not None and cut.has_happened
+        deferred.addBoth(results.append)
+
+        def is_done() -> bool:
+            if not results:
+                step()
+            return bool(results)
+
+        self.settle(is_done)
+        assert results, "the member hangs"
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
+        return results[0]
+
+    def _close_files(self) -> None:
+        with contextlib.ExitStack() as stack:
+            while self.closers:
+                stack.callback(self.closers.pop(0))
 
     def revisions(self) -> dict[bytes, int]:
         """Return the mod revision of every key in the store."""
@@ -170,6 +207,27 @@ class PowerCut:
             self.has_happened = self.has_happened or self._operations_left == 0
             self._operations_left -= 1
         if self.has_happened:
+            raise OSError(errno.EIO, os.strerror(errno.EIO), path)
+
+
+class FailedCall(PowerCut):
+    """Fails a single operation after a given number of others.  Reads and ``exists`` count too."""
+
+    def __init__(self, files: SimulatedFiles, operations_left: int) -> None:
+        super().__init__(files, operations_left, only_syncs=False)
+        exists = files.exists
+
+        def exists_or_fail(path: str) -> bool:
+            if self._refuse in files.before_operation_hooks:
+                self._refuse("stat", path)
+            return exists(path)
+
+        files.exists = exists_or_fail  # type: ignore[method-assign]
+
+    def _refuse(self, operation: str, path: str) -> None:
+        self._operations_left -= 1
+        if self._operations_left == -1:
+            self.has_happened = True
             raise OSError(errno.EIO, os.strerror(errno.EIO), path)
 
 

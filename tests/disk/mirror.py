@@ -5,22 +5,36 @@ Backends open their files by path, so an operation that involves one needs a rea
 at that directory before each system call that changes or syncs it. It therefore sees every change, whether
 `IFiles`, `os` or a C library made it.
 
-An LMDB file syncs its own content, so that counts as durable at once. Its name does not.
+LMDB and Berkeley DB sync the content of their files, so that counts as durable at once. Their names do not.
+What happens inside those libraries is the subject of ``tests.backends.test_powercut``.
 """
 
+import builtins
+import errno
+import io
 import os
 import shutil
 import stat
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
+from threading import RLock
+from traceback import extract_stack
 from unittest import mock
 
-from twistedetcd.backends.lmdb import is_lmdb_file
+from twistedetcd.backends.berkeleydb import BERKELEYDB_FILE_NAME, BerkeleyDBBackend
+from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
+from twistedetcd.errors import BackendError, DataDamagedError, MemberError
 from twistedetcd.testing.simulated_files import _Directory, _Inode
 
 CHANGES = ("mkdir", "rename", "replace", "link", "remove", "unlink", "rmdir", "pwrite")
 SYNCS = ("fsync", "fdatasync")
+STATS = ("stat", "lstat", "fstat")
+READS = ("open", "listdir", "scandir", "pread", "statvfs")
+COMMITS = ("commit",)
+"""Stands for the ``write`` method of a backend."""
+ALL_CALLS = (*CHANGES, "write", "truncate", "ftruncate", *SYNCS, *STATS, *READS, *COMMITS)
+IO_ERROR = os.strerror(errno.EIO)
 
 
 class _File(_Inode):
@@ -61,12 +75,25 @@ class Mirror:
                 self.states.setdefault(state, f"before {name} of {first}")
             if name not in SYNCS:
                 return real(first, *arguments, **keywords)
-            if (node := self._nodes.get(os.fstat(first).st_ino)) is not None:
-                node.sync()
-                self._release_old_names(node)
+            self.sync(first)
             return None
 
         return call
+
+    def sync(self, descriptor):
+        """Make what the last `update` has found in a file or directory durable."""
+        if (node := self._nodes.get(os.fstat(descriptor).st_ino)) is not None:
+            node.sync()
+            self._release_old_names(node)
+
+    def fail_sync(self, descriptor):
+        """Lose a file's unsynced content, as Linux does: no later sync writes it."""
+        if isinstance(node := self._nodes.get(os.fstat(descriptor).st_ino), _File):
+            node.simulate_failed_sync(lambda: False)
+
+    def state(self, keeps_unsynced):
+        """Return the state in which all unsynced changes survive, or none."""
+        return tuple(_flatten(self._disk.crashed(lambda: keeps_unsynced), ""))
 
     def _release_old_names(self, synced):
         """Remove, unsynced, the old names of what has been moved to a directory that is now durable."""
@@ -126,7 +153,7 @@ class Mirror:
             elif (content := path.read_bytes()) != node.data:
                 node.mark_range_dirty(0, max(len(content), len(node.data)))
                 node.data[:] = content
-                if is_lmdb_file(str(path)):
+                if directory.name == os.path.dirname(BERKELEYDB_FILE_NAME) or is_lmdb_file(str(path)):
                     node.sync()
         yield self._node(directory), entries
 
@@ -147,6 +174,16 @@ def _flatten(directory, prefix):
             yield prefix + name, bytes(node.data)
 
 
+def _put_state(root, state):
+    shutil.rmtree(root)
+    root.mkdir()
+    for name, content in state:
+        if content is None:
+            (root / name).mkdir()
+        else:
+            (root / name).write_bytes(content)
+
+
 def check_power_loss(root: Path, operation, check) -> None:
     """
     Run an operation, then put each state that a power loss can leave into ``root`` and check it.
@@ -165,15 +202,126 @@ def check_power_loss(root: Path, operation, check) -> None:
     final = mirror.after_power_loss()
     assert mirror.states.keys() - final, "the operation had no intermediate state"
     for state, step in {**mirror.states, **dict.fromkeys(final, "after the operation")}.items():
-        shutil.rmtree(root)
-        root.mkdir()
-        for name, content in state:
-            if content is None:
-                (root / name).mkdir()
-            else:
-                (root / name).write_bytes(content)
+        _put_state(root, state)
         try:
             check(state in final)
         except Exception as error:
             sizes = {name: content and len(content) for name, content in state}
             raise AssertionError(f"a power loss {step} left {sizes}: {error!r}") from error
+
+
+class FailingCall:
+    """
+    Makes one call on the files below ``root`` fail with an I/O error, and keeps a mirror up to date.
+
+    Args:
+        number: How many calls succeed first.
+        names: The calls that count.
+
+    Attributes:
+        description: The call that has failed and its callers; empty until then.
+    """
+
+    def __init__(self, root, mirror, number, names):
+        self.description = ""
+        self._root, self._mirror, self._calls_left, self._names = str(root), mirror, number, names
+        self._lock = RLock()
+        self._is_mirroring = False
+
+    def install(self, stack):
+        """Intercept the calls until ``stack`` is closed."""
+        targets = [(os, name, name) for name in ALL_CALLS if hasattr(os, name)]
+        targets += [(builtins, "open", "open"), (io, "open", "open")]
+        targets += [(LMDBBackend, "write", "commit"), (BerkeleyDBBackend, "write", "commit")]
+        for owner, attribute, name in targets:
+            replacement = self._wrap(getattr(owner, attribute), name)
+            stack.enter_context(mock.patch.object(owner, attribute, replacement))
+
+    def _wrap(self, real, name):
+        def call(*arguments, **keywords):
+            with self._lock:  # A bulk load syncs in a thread.
+                if not self._is_mirroring and arguments:
+                    self._before_call(name, arguments[0], "dir_fd" in keywords)
+            return None if name in SYNCS else real(*arguments, **keywords)
+
+        return call
+
+    def _before_call(self, name, subject, is_relative):
+        is_path = isinstance(subject, str | Path) and not is_relative  # and not a descriptor or a backend
+        is_below_root = not is_path or str(subject).startswith(self._root)
+        fails = False
+        if name in self._names and is_below_root:
+            fails = self._calls_left == 0
+            self._calls_left -= 1
+        self._is_mirroring = True
+        try:
+            if name in SYNCS:
+                self._mirror.update()
+                (self._mirror.fail_sync if fails else self._mirror.sync)(subject)
+            if fails:
+                callers = [frame.name for frame in extract_stack() if "/twistedetcd/" in frame.filename]
+                self.description = f"{name} of {subject} in {' > '.join(callers[-5:])}"
+        finally:
+            self._is_mirroring = False
+        if fails:
+            raise BackendError(IO_ERROR) if name in COMMITS else OSError(errno.EIO, IO_ERROR)
+
+
+def check_failed_calls(root: Path, operation, check, names=ALL_CALLS) -> None:
+    """
+    Repeat an operation from the same state, and fail each of its calls in turn.
+
+    The operation must succeed, or report that very error, and not as damage.  What it leaves is checked
+    twice: as it is, and after a power loss that keeps nothing unsynced.
+
+    Args:
+        root: The directory that the operation changes.
+        operation: Called without arguments.  It raises `OSError` or `MemberError` if it fails.
+        check: Called for each state, with whether the operation has succeeded.
+        names: The calls that may fail.
+    """
+    with ExitStack() as stack:
+        initial = Mirror(root, stack).state(keeps_unsynced=True)
+    problems = []
+    for number in count():
+        _put_state(root, initial)
+        with ExitStack() as stack:
+            mirror = Mirror(root, stack)
+            call = FailingCall(root, mirror, number, names)
+            error = _run_with(call, operation)
+            mirror.update()
+        step = "the operation"
+        try:
+            if error is not None and not _reports_io_error(error):
+                raise error
+            step = "a restart"
+            check(error is None)
+            durable = mirror.state(keeps_unsynced=False)
+            if durable != mirror.state(keeps_unsynced=True):
+                step = "a restart after a power loss"
+                _put_state(root, durable)
+                check(error is None)
+        except Exception as problem:
+            if not call.description:
+                raise
+            problems.append(f"after call {number} failed ({call.description}), {step} gave {problem!r}")
+        if not call.description:
+            break
+    assert number, "the operation made no such call"
+    assert not problems, "\n".join(problems)
+
+
+def _run_with(call, operation):
+    """Return the error of an operation in which a call fails, if any."""
+    with ExitStack() as stack:
+        call.install(stack)
+        try:
+            operation()
+        except Exception as error:
+            return error
+    return None
+
+
+def _reports_io_error(error):
+    is_named = isinstance(error, OSError | MemberError) and IO_ERROR.lower() in str(error).lower()
+    return is_named and not isinstance(error, DataDamagedError)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from itertools import count
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.disk.harness import WAL_DIRS, CrashScenario, DiskMember
-from tests.tiers import extended
+from tests.disk.harness import NEVER, WAL_DIRS, CrashScenario, DiskMember, FailedCall, PowerCut
+from tests.tiers import extended, if_long
 from twistedetcd.testing.seeds import parse_seeds
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.reading import committed_snapshots
@@ -41,6 +42,35 @@ class CrashRecoveryTests(SynchronousTestCase):
 
     def test_crashes_of_a_few_seeds_lose_no_acknowledged_put(self) -> None:
         self.check_seeds(range(6))
+
+    def check_failed_calls(self, seed: int, steps_max: int) -> None:
+        """Fail each operation of a member's first or second run once; then restart it, and crash it."""
+        for number in count():
+            scenario = CrashScenario(seed, wal_dir=WAL_DIRS[seed % 2])
+            try:
+                if seed % 3:
+                    scenario.run_until_power_cut(PowerCut(scenario.files, NEVER, only_syncs=False), steps_max)
+                    scenario.interrupt(crashes=False)
+                failure = FailedCall(scenario.files, number)
+                scenario.run_until_power_cut(failure, steps_max)
+                scenario.interrupt(crashes=number % 2 == 0)
+                scenario.run_briefly()
+                scenario.interrupt(crashes=True, keep_probability=0.0)
+                scenario.restart_and_check()
+            except Exception as error:
+                raise AssertionError(f"seed {seed}, operation {number}: {error!r}") from error
+            if not failure.has_happened:
+                break
+        self.assertGreater(number, 30)
+
+    @extended
+    def test_one_failed_operation_loses_no_acknowledged_put(self) -> None:
+        self.check_failed_calls(seed=1, steps_max=10)
+
+    @if_long
+    def test_one_failed_operation_loses_no_acknowledged_put_in_many_workloads(self) -> None:
+        for seed in range(6):
+            self.check_failed_calls(seed, steps_max=80)
 
     def test_purged_segment_that_a_power_loss_brings_back_hides_no_later_snapshot(self) -> None:
         files, directory = SimulatedFiles(Random(0)), "/var/lib/one/member/wal"

@@ -1,9 +1,13 @@
-"""A power loss at any step of an operation on a data directory or a backup directory loses nothing."""
+"""
+A power loss at any step of an operation on a data directory or a backup directory loses nothing.
+
+``test_failed_calls.py`` runs the same operations, so each must release its files if it fails.
+"""
 
 import io
 import os
 import shutil
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from tempfile import TemporaryDirectory, mkdtemp
 from types import MappingProxyType
@@ -21,6 +25,7 @@ from tests.member_data.test_etcd_conversion import (
     utl,
 )
 from tests.tiers import extended, if_long
+from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
@@ -62,11 +67,23 @@ class PluginFactory:
         return LMDBBackend(directory, file_name="plugin.data")
 
 
+def with_berkeleydb(test):
+    """Mark a test that is long, because Berkeley DB is slow to open, and that needs the library."""
+    if berkeleydb.db is None:
+        test.skip = "needs berkeleydb"
+    return if_long(test)
+
+
+def raise_notice(text):
+    raise MemberError(text)
+
+
 class PowerLossCase(ConversionCase):
     """Starts with etcd's data directory in ``data``."""
 
     def setUp(self):
         super().setUp()
+        self.patch(berkeleydb, "TRANSACTION_LOG_FILE_BYTES", 128 << 10)  # Each state has a copy of the log.
         found = plugins.installed_plugins
         self.patch(
             plugins, "installed_plugins", lambda interface: {**found(interface), "plugin": PluginFactory()}
@@ -108,6 +125,10 @@ class StartupTests(PowerLossCase):
 
     def test_new_member_with_plugin_and_separate_wal_restarts_and_keeps_its_first_writes(self):
         self.check_first_start("plugin", f"--wal-dir={self.root / 'volume/wal'}")
+
+    @with_berkeleydb
+    def test_new_member_with_berkeleydb_restarts_and_keeps_its_first_writes(self):
+        self.check_first_start("berkeleydb")
 
 
 @extended
@@ -161,13 +182,34 @@ class ConversionTests(PowerLossCase):
     def test_conversion_from_plugin_to_lmdb_leaves_a_complete_store(self):
         self.check_between_backends("plugin", "lmdb")
 
+    @with_berkeleydb
+    def test_conversion_from_etcd_to_berkeleydb_resumes_with_all_data(self):
+        self.check_from_etcd("berkeleydb")
+
+    @with_berkeleydb
+    def test_conversion_from_berkeleydb_to_etcd_leaves_a_complete_database(self):
+        self.check_to_etcd("berkeleydb")
+
+    @with_berkeleydb
+    def test_conversion_from_lmdb_to_berkeleydb_leaves_a_complete_store(self):
+        self.check_between_backends("lmdb", "berkeleydb")
+
+    @with_berkeleydb
+    def test_conversion_from_berkeleydb_to_lmdb_leaves_a_complete_store(self):
+        self.check_between_backends("berkeleydb", "lmdb")
+
 
 @extended
 class DefragmentationTests(PowerLossCase):
     def check_defragmentation(self, backend):
         def defragment_and_write():
             old = open_backend(backend, str(self.snap))
-            with closing(defragment_offline(old, ReplacementStore(backend, str(self.snap)))) as new:
+            try:
+                new = defragment_offline(old, ReplacementStore(backend, str(self.snap)))
+            except BaseException:
+                old.close()
+                raise
+            with closing(new):
                 new.write({META: {b"later": b"1"}})
 
         def after_restart(is_finished):
@@ -190,6 +232,11 @@ class DefragmentationTests(PowerLossCase):
     def test_power_loss_during_plugin_backend_defragmentation_loses_no_write(self):
         self.start("plugin")
         self.check_defragmentation("plugin")
+
+    @with_berkeleydb
+    def test_power_loss_during_berkeleydb_defragmentation_loses_no_write(self):
+        self.start("berkeleydb")
+        self.check_defragmentation("berkeleydb")
 
     def test_offline_defragmentation_leaves_a_complete_store(self):
         self.start()
@@ -228,8 +275,9 @@ class ReceivedStoreTests(PowerLossCase):
         start = partial(open_member_data_dir, backend, [f"--data-dir={self.data}"])
 
         def receive_and_switch():
-            with start() as disk:
+            with start() as disk, ExitStack() as stack:
                 store = StagedStore(ReplacementStore(backend, str(self.snap), is_online=True))
+                stack.callback(store.close)
                 sink = RecordStreamSink(
                     store,
                     self.snapshot.index,
@@ -240,9 +288,9 @@ class ReceivedStoreTests(PowerLossCase):
                 sink.start()
                 for chunk in self.stream_of_a_later_store(disk):
                     sink.write(chunk)
-                self.successResultOf(sink.finish())
+                raise_deferred_failure(sink.finish())
                 disk.snapshots.save(self.snapshot)
-                self.successResultOf(disk.wal.save_snapshot(*self.snapshot[:3], STATE._replace(commit=50)))
+                raise_deferred_failure(disk.wal.save_snapshot(*self.snapshot[:3], STATE._replace(commit=50)))
                 store.files.make_active()
                 store.put_in_use(disk.backend, execute)
                 disk.pending.renew()
@@ -282,23 +330,29 @@ class ReceivedStoreTests(PowerLossCase):
         self.start("plugin")
         self.check_switch("plugin")
 
+    @with_berkeleydb
+    def test_power_loss_during_the_switch_to_a_received_berkeleydb_store_loses_nothing(self):
+        self.start("berkeleydb")
+        self.check_switch("berkeleydb")
+
 
 @extended
 class NewMemberTests(PowerLossCase):
     """A restore or import is complete, or the server refuses to start and the command can be repeated."""
 
-    def check_command(self, command, wal_dir, check_member):
+    def check_command(self, command, wal_dir, check_member, backend="lmdb"):
         new = self.root / "new"
         flags = [f"--data-dir={new}", f"--wal-dir={wal_dir}"]
         repeated = []
 
         def run():
-            self.assertNotIn("Error", utl(*command, *flags))
+            if "Error" in (printed := utl(*command, *flags, f"--backend={backend}")):
+                raise MemberError(printed)
 
         def after_restart(is_finished):
             if not is_finished and not (new / "member").exists():
                 if (new / STAGING_DIRECTORY_NAME).exists():
-                    error = self.assertRaises(MemberError, open_member_data_dir("lmdb", flags).__enter__)
+                    error = self.assertRaises(MemberError, open_member_data_dir(backend, flags).__enter__)
                     self.assertIn("has not finished", str(error))
                 # What is inside the staging directory makes no difference to the next attempt.
                 names = {
@@ -308,20 +362,26 @@ class NewMemberTests(PowerLossCase):
                     return
                 repeated.append(names)
                 run()
-            with open_member_data_dir("lmdb", flags) as disk:
+            with open_member_data_dir(backend, flags) as disk:
                 self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
                 check_member(disk)
 
         self.check(run, after_restart)
 
-    def check_restore(self, wal_dir=""):
+    def check_restore(self, wal_dir="", backend="lmdb"):
         def check_member(disk):
             self.assertEqual((1, 1), (disk.snapshot.index, disk.recovered.hard_state.commit))
 
-        self.check_command(("snapshot", "restore", self.db, "--skip-hash-check"), wal_dir, check_member)
+        self.check_command(
+            ("snapshot", "restore", self.db, "--skip-hash-check"), wal_dir, check_member, backend
+        )
 
     def test_snapshot_restore_hit_by_power_loss_is_complete_or_can_be_rerun(self):
         self.check_restore()
+
+    @with_berkeleydb
+    def test_snapshot_restore_to_berkeleydb_hit_by_power_loss_is_complete_or_can_be_rerun(self):
+        self.check_restore(backend="berkeleydb")
 
     def test_restore_over_an_interrupted_one_with_separate_wal_is_complete_or_repeatable(self):
         wal = self.root / "wal"
@@ -339,9 +399,9 @@ class NewMemberTests(PowerLossCase):
 
 @extended
 class RevisionBumpTests(PowerLossCase):
-    def test_bump_follows_the_whole_log_and_precedes_the_new_history_and_can_be_repeated(self):
-        self.start()
-        start = partial(open_member_data_dir, "lmdb", [f"--data-dir={self.data}"])
+    def check_bump(self, backend):
+        self.start(backend)
+        start = partial(open_member_data_dir, backend, [f"--data-dir={self.data}"])
         with start() as disk:  # a put that is neither applied nor known to be committed
             put = Entry(3, 8, InternalRaftRequest(put=PutRequest(key=b"late")).SerializeToString())
             raise_deferred_failure(disk.wal.save(STATE, [put]))
@@ -370,6 +430,13 @@ class RevisionBumpTests(PowerLossCase):
         self.check(recover, after_restart)
         self.assertEqual({(False, False), (True, False), (True, True)}, outcomes)
 
+    def test_bump_follows_the_whole_log_and_precedes_the_new_history_and_can_be_repeated(self):
+        self.check_bump("lmdb")
+
+    @with_berkeleydb
+    def test_bump_of_a_berkeleydb_store_can_be_repeated(self):
+        self.check_bump("berkeleydb")
+
     @if_long
     def test_term_of_a_single_member_rises_before_its_revision(self):
         self.start()
@@ -394,7 +461,13 @@ class BackupTests(PowerLossCase):
             content = b"".join(target.read("timeline/file")) if "timeline/file" in target.names("") else None
             self.assertIn(content, [b"new"] if is_finished else [old, b"new"])
 
-        self.check(partial(target.write, "timeline/file", io.BytesIO(b"new")), after_restart)
+        def write_with_retry():
+            try:
+                target.write("timeline/file", io.BytesIO(b"new"))
+            except OSError:  # as a member does
+                target.write("timeline/file", io.BytesIO(b"new"))
+
+        self.check(write_with_retry, after_restart)
 
     def test_new_backup_file_is_absent_or_complete_and_durable_once_written(self):
         self.check_write(None)
@@ -410,4 +483,4 @@ class BackupTests(PowerLossCase):
             if is_finished or path.exists():
                 verify_sha256_trailer(str(path))
 
-        self.check(partial(export_snapshot, str(self.data), str(path), ignore, self.fail), after_restart)
+        self.check(partial(export_snapshot, str(self.data), str(path), ignore, raise_notice), after_restart)

@@ -286,8 +286,12 @@ class MemberHarness:
         ):
             self._assemble(config, files, lambda directory: backend, None, life=len(wal.recorded_save_calls))
 
-    def _assemble(self, config, files, open_backend, log_options, life, backups=None):
-        """Build the member; ``life`` makes its request ids differ from those before a restart."""
+    def _assemble(self, config, files, open_backend, log_options, life, backups=None, **stores):
+        """
+        Build the member; ``life`` makes its request ids differ from those before a restart.
+
+        ``stores`` replaces the host's functions that create and find a replacement store.
+        """
         self.clock = Clock()
         self.writer, self.worker = Writer(), Writer()
         self.failures: list[Failure] = []
@@ -308,7 +312,7 @@ class MemberHarness:
             on_failure=self.failures.append,
             backups=backups,
         )
-        self.assembly = assembly = MemberAssembly(config, host, self.closers)
+        self.assembly = assembly = MemberAssembly(config, replace(host, **stores), self.closers)
         self.member = member = assembly.member
         self.disk, self.turn = assembly.disk, assembly.turn
         self.snapshotter, self.lessor = self.disk.snapshots, self.disk.lessor
