@@ -29,14 +29,17 @@ class UnchangedRunTests(SynchronousTestCase):
         calls = [
             (one.called_at, one.returned_at, one.outcome) for one in simulation.client_history.operations
         ]
+        # A short seed may lose no unsynced write, so a draw from these would not show in its packets.
+        sources = [(machine.random, machine.files._random) for machine in simulation.cluster.machines]
+        next_draws = [source.random() for pair in sources for source in pair]
         rehearsal_count = result.counts.pop("rehearsals", 0)
-        return rehearsal_count, (result.counts, packets, calls)
+        return rehearsal_count, (result.counts, packets, calls, next_draws)
 
-    def test_seed_has_the_same_packets_and_calls_without_rehearsals(self):
+    def test_seed_has_the_same_packets_calls_and_randomness_without_rehearsals(self):
         rehearsal_count, rehearsed_run = self.run_seed()
         self.assertGreater(rehearsal_count, 20)
         self.patch(scenario, "RestartRehearser", lambda *arguments: None)
-        self.assertEqual((0, rehearsed_run), self.run_seed())
+        self.assertTrue((0, rehearsed_run) == self.run_seed(), "the runs differ")  # A diff is too long.
 
 
 class RuleTests(SynchronousTestCase):
