@@ -396,7 +396,10 @@ def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
     environment.open(
         home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
     )
-    sync_log_file_names(home)  # A new store's file must not survive a power loss without its log.
+    if not paths.exists(os.path.join(home, DATABASE_FILE_NAME)):
+        # Create the first log file now: a new store's file must not survive a power loss without it.
+        environment.txn_checkpoint(0, 0, db.DB_FORCE)
+        sync_log_file_names(home)
     environment.memp_sync()  # The file must hold what recovery has redone, before it is checked for damage.
 
 
