@@ -229,8 +229,8 @@ class RunningMemberTests(PowerLossCase):
     def test_failed_commit_to_either_store_of_a_defragmentation_loses_no_write(self):
         self.check_defragmentation("lmdb", COMMITS)
 
-    def test_failed_commit_to_either_store_of_an_installation_loses_no_write(self):
-        self.check_installation("lmdb", as_record_stream=True, names=COMMITS)
+    def test_failed_commit_or_sync_in_an_installation_loses_no_write(self):
+        self.check_installation("lmdb", as_record_stream=True, names=(*COMMITS, *SYNCS))
 
     @if_long
     def test_no_failed_call_in_a_restart_loses_a_write(self):

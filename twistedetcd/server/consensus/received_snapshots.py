@@ -3,7 +3,7 @@ The snapshots that a leader sends, from their arrival until they replace this me
 
 1. A snapshot resets raft's log, so it is postponed while entries are being saved or applied.
 2. If raft accepts it, its file is made durable.
-3. Its record and the hard state are saved to the WAL, then the following entries.
+3. Its record and the hard state are saved to the WAL, then the following entries and their commit index.
 4. The store is replaced. Until then, this member responds to peers and votes, but applies nothing.
 
 After a crash at any point, a restart finds either the complete old state or the snapshot.
@@ -86,9 +86,13 @@ class ReceivedSnapshots:
     async def save(self, ready: Ready, snapshot: Snapshot) -> None:
         """Perform steps 2 and 3."""
         await self._storage.save_snapshot(snapshot)
-        await self._wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, ready.hard_state)
+        state = ready.hard_state
+        if state is not None:
+            # Entries after the snapshot may be committed too, but the WAL must not say so before it has them.
+            state = state._replace(commit=min(state.commit, snapshot.index))
+        await self._wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
         if ready.entries:
-            await self._wal.save(None, ready.entries)
+            await self._wal.save(ready.hard_state, ready.entries)
 
     def install(self, snapshot: Snapshot, on_failure: Callable[[Failure], None]) -> None:
         """Replace the log in memory, and begin step 4."""
