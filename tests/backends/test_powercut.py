@@ -47,6 +47,8 @@ CUTS = int(os.environ.get("POWER_CUTS", "12"))
 ROOT = Path(__file__).parents[2]
 LMDB = "twistedetcd.backends.lmdb:LMDBFactory"
 BERKELEYDB = "twistedetcd.backends.berkeleydb:BerkeleyDBFactory"
+ERRORS = {**dict.fromkeys(SYNCS, "EIO"), **dict.fromkeys(WRITES, "ENOSPC")}
+"""The errors that are injected.  Other calls get ``ESTALE``, because a library may repeat them after EIO."""
 
 
 @extended
@@ -227,39 +229,41 @@ class FailedCallTests(PowerCutCase):
     def copy_initial_store(self) -> Path:
         return shutil.copytree(self.initial, self.make_directory(), dirs_exist_ok=True)
 
-    def find_calls(self, names: Collection[str]) -> list[tuple[str, int]]:
-        """Return the writer's calls on the store, each with its number among those of its name."""
+    def find_calls(self, names: Collection[str]) -> list[dict[str, int]]:
+        """Return the writer's calls on the store, each as its number among the calls of its name."""
         directory = self.copy_initial_store()
         calls, counts = [], Counter()
-        for line in self.trace(self.factory, directory, "-e", f"trace={','.join(names)}")[1]:
+        for line in self.trace(self.factory, directory, "-e", f"trace=write,{','.join(names)}")[1]:
             name, is_on_store = parse_call(line, directory)
             counts[name] += 1
             if is_on_store and name in names:
-                calls.append((name, counts[name]))
+                calls.append({name: counts[name]})
+                if (self.factory, name) == (BERKELEYDB, "pwrite64"):  # It tries again with this call.
+                    calls[-1]["write"] = counts["write"] + 1
         return calls
 
-    def check_failures(self, calls: Sequence[tuple[str, int]]) -> None:
+    def check_failures(self, calls: Sequence[dict[str, int]]) -> None:
         self.assertTrue(calls)
         problems = []
-        for name, number in calls:
+        for call in calls:
             try:
-                self.check_failure(name, number)
+                self.check_failure(call)
             except (AssertionError, BackendError) as error:
-                problems.append(f"{name} number {number}: {error}")
+                problems.append(f"{call}: {error}")
         if problems:
             self.fail("\n".join(problems))
 
-    def check_failure(self, name: str, number: int) -> None:
-        # Berkeley DB repeats most calls after EIO, which would leave its handling of errors untested.
-        error = {**dict.fromkeys(SYNCS, "EIO"), **dict.fromkeys(WRITES, "ENOSPC")}.get(name, "ESTALE")
-        options = ("-e", f"trace={CALLS},{name}", "-e", f"inject={name}:error={error}:when={number}")
+    def check_failure(self, call: dict[str, int]) -> None:
+        options = ["-e", f"trace={CALLS},{','.join(call)}"]
+        for name, number in call.items():
+            options += ["-e", f"inject={name}:error={ERRORS.get(name, 'ESTALE')}:when={number}"]
         directory = self.copy_initial_store()
         disk = Disk(str(directory), self.sectors[self.factory])
         writer, lines = self.trace(self.factory, directory, *options)
         self.assertIn(writer.returncode, (0, FAILED_STATUS), writer.stderr)
         self.assertNotIn("corrupt", writer.stderr)
-        [failed] = [index for index, line in enumerate(lines) if line.endswith(INJECTED)]
-        _, is_on_store = parse_call(lines[failed], directory)
+        *_, failed = (index for index, line in enumerate(lines) if line.endswith(INJECTED))
+        name, is_on_store = parse_call(lines[failed], directory)
         self.assertTrue(is_on_store, "the calls differ between two runs")
         if name in SYNCS:
             later_calls = {parse_call(line, directory) for line in lines[failed:]}
@@ -284,6 +288,11 @@ class FailedCallTests(PowerCutCase):
         self.prepare(BERKELEYDB, needs_recovery=True)
         syncs = self.find_calls(["fdatasync"])
         self.check_failures([*syncs[:2], syncs[len(syncs) // 2], *syncs[-4:-2]])
+
+    def test_berkeleydb_survives_a_failed_write(self) -> None:
+        self.prepare(BERKELEYDB, needs_recovery=True)
+        writes = self.find_calls(["pwrite64"])
+        self.check_failures([writes[0], writes[len(writes) // 2]])
 
     def test_berkeleydb_store_is_not_damaged_if_its_recovery_cannot_list_the_log_files(self) -> None:
         self.prepare(BERKELEYDB, needs_recovery=True)

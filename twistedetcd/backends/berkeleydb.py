@@ -9,7 +9,11 @@ Instead, the writer saves the old value of each key in the `UndoLog` of every st
 A mutex replaces Berkeley DB's page locks.  The writer holds it for one record at a time, and not while it
 syncs a commit or a checkpoint.
 
-After a failed write or sync, the environment does no more I/O; see ``berkeleydb_sync.py``.
+After a failed write or sync, the environment does no more I/O, and the next start recovers it:
+
+1. When a sync fails, Linux marks the unwritten pages clean.  The next sync therefore succeeds.
+2. Berkeley DB syncs again at its next checkpoint, when it evicts a page, and when it is closed.
+3. It would then write pages whose log records are lost, or delete the log of lost pages.
 """
 
 from __future__ import annotations
@@ -29,11 +33,6 @@ from twistedetcd.backends.berkeleydb_damage import (
     is_system_error,
 )
 from twistedetcd.backends.berkeleydb_file import DATABASE_FILE_NAME, PAGE_BYTES, RecordFile
-from twistedetcd.backends.berkeleydb_sync import (
-    disable_sync_retries,
-    is_failed_sync,
-    sync_log_file_names,
-)
 from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
 from twistedetcd.backends.undo import IUndoReadTransaction, UndoLog
@@ -48,7 +47,7 @@ from twistedetcd.interfaces import (
     IReadTransaction,
     PluginOption,
 )
-from twistedetcd.util.fsync import sync_file
+from twistedetcd.util.fsync import UNSUPPORTED_ERRNOS, sync_directory, sync_file
 
 try:
     from berkeleydb import db
@@ -62,6 +61,7 @@ TRANSACTION_LOG_FILE_BYTES = 16 << 20
 _RECORDS_PER_MUTEX_HOLD_MAX = 128  # limits on what a range reads while it holds the mutex
 _BYTES_PER_MUTEX_HOLD_MAX = 256 << 10
 _KEY_BYTES_MAX = 500
+_FAILED_SYNC_MESSAGE_ID = "BDB0151"
 _ENVIRONMENT_DIRECTORY = "db.berkeleydb"
 BERKELEYDB_FILE_NAME = os.path.join(_ENVIRONMENT_DIRECTORY, DATABASE_FILE_NAME)
 """The file that holds the records, relative to the backend's directory."""
@@ -258,7 +258,7 @@ class BerkeleyDBBackend:
             # Berkeley DB syncs the content of a new log file, but not its name.
             log_file_number = self.environment.log_stat()["cur_file"]
             if log_file_number != self._durable_log_file_number:
-                sync_log_file_names(self.path)
+                _sync_file_names(self.path)
                 self._durable_log_file_number = log_file_number
             # New views see the batch only from here on, when it is durable.
             with self.environment_mutex:
@@ -316,7 +316,7 @@ class BerkeleyDBBackend:
 
     def translate_read_error(self, error: Exception) -> BackendError:
         """Return the error to raise when a read failed."""
-        if is_failed_sync(error):
+        if _FAILED_SYNC_MESSAGE_ID in str(error):  # The read has evicted a page of the batch in flight.
             self._stop_all_io(error)
         return self._translate_error("read", error)
 
@@ -382,12 +382,21 @@ def _prepare_environment_directory(home: str) -> None:
                 os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
             os.close(descriptor)
-    sync_log_file_names(home)  # Recovery must not build on a log file that a power loss can remove.
+    _sync_file_names(home)  # Recovery must not build on a log file that a power loss can remove.
+
+
+def _sync_file_names(home: str) -> None:
+    """Sync the environment directory, if its file system can."""
+    try:
+        sync_directory(home)
+    except OSError as error:
+        # A member refuses such a file system elsewhere, but the tools may read a copy on one.
+        if error.errno not in UNSUPPORTED_ERRNOS:
+            raise
 
 
 def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
     """Open an environment without page locks, and replay its transaction log."""
-    disable_sync_retries()
     gigabytes, remaining_bytes = divmod(cache_bytes, 1 << 30)
     environment.set_cachesize(gigabytes, remaining_bytes)
     environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
@@ -399,14 +408,12 @@ def _open_and_recover(environment: Any, home: str, cache_bytes: int) -> None:
     if not paths.exists(os.path.join(home, DATABASE_FILE_NAME)):
         # Create the first log file now: a new store's file must not survive a power loss without it.
         environment.txn_checkpoint(0, 0, db.DB_FORCE)
-        sync_log_file_names(home)
+        _sync_file_names(home)
     environment.memp_sync()  # The file must hold what recovery has redone, before it is checked for damage.
 
 
 def _db_error_message(error: Exception) -> str:
     """Return the message of a Berkeley DB error without its error code."""
-    if is_failed_sync(error):
-        return "fsync failed; check the disk and its free space"
     return str(error.args[1]) if len(error.args) > 1 else str(error)
 
 

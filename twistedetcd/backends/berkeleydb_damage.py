@@ -16,7 +16,6 @@ from functools import partial
 from operator import mul
 
 from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, PAGE_HEADER_BYTES, PageType
-from twistedetcd.backends.berkeleydb_sync import is_failed_sync
 
 with suppress(ImportError):  # The backend's factory reports that the package is missing.
     from berkeleydb import db
@@ -49,7 +48,7 @@ def has_lost_pages(path: str) -> bool:
 def is_system_error(error: Exception) -> bool:
     """Return whether an error comes from the disk, from permissions or from a lack of resources."""
     # A panic hides the number of a system error, so its text is searched.
-    return is_failed_sync(error) or any(os.strerror(number) in str(error) for number in _SYSTEM_ERRORS)
+    return any(os.strerror(number) in str(error) for number in _SYSTEM_ERRORS)
 
 
 def is_caused_by_damage(error: Exception, path: str) -> bool:
