@@ -160,14 +160,15 @@ def open_starting_store(
 @contextmanager
 def _open_as_owner(directory: StoreDirectory, location: StoreLocation) -> Iterator[IBackend]:
     """Open and close a store as its owner.  In between, root may write an export to its own directory."""
-    path, opened = store_path(directory, location), ExitStack()
-    with as_owner_for_reading(path):
-        backend = opened.enter_context(open_backend_for_reading(directory, location))
-    try:
-        yield backend
-    finally:
+    path = store_path(directory, location)
+    with ExitStack() as opened:  # closes the store as root if its owner cannot be found
         with as_owner_for_reading(path):
-            opened.close()
+            backend = opened.enter_context(open_backend_for_reading(directory, location))
+        try:
+            yield backend
+        finally:
+            with as_owner_for_reading(path):
+                opened.close()
 
 
 def require_starting_store(directory: StoreDirectory, backend: IBackend) -> None:
