@@ -192,6 +192,8 @@ class BerkeleyDBBackend:
                 if paths.exists(path) and has_lost_pages(path):
                     raise store_damaged_error(home, "pages are missing or overwritten")
                 self.record_file = RecordFile(self.environment)
+                self.environment.log_flush()
+                self._sync_name_of_new_log_file()
                 self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
             except (db.DBError, OSError) as error:
                 raise self._translate_open_error(error) from error
@@ -255,11 +257,7 @@ class BerkeleyDBBackend:
             with self.environment_mutex:
                 transaction.commit(db.DB_TXN_NOSYNC)
             self.environment.log_flush()
-            # Berkeley DB syncs the content of a new log file, but not its name.
-            log_file_number = self.environment.log_stat()["cur_file"]
-            if log_file_number != self._durable_log_file_number:
-                _sync_file_names(self.path)
-                self._durable_log_file_number = log_file_number
+            self._sync_name_of_new_log_file()
             # New views see the batch only from here on, when it is durable.
             with self.environment_mutex:
                 self._undo_logs.append(UndoLog(self.path, ends))
@@ -268,6 +266,13 @@ class BerkeleyDBBackend:
         except (db.DBError, OSError) as error:
             self._stop_all_io(error)
             raise
+
+    def _sync_name_of_new_log_file(self) -> None:
+        """Call this after a flush of the log.  Berkeley DB syncs only the content of a new log file."""
+        number = self.environment.log_stat()["cur_file"]
+        if number != self._durable_log_file_number:
+            _sync_file_names(self.path)
+            self._durable_log_file_number = number
 
     def _stop_all_io(self, error: Exception) -> None:
         """
