@@ -214,6 +214,7 @@ class FailedCallTests(PowerCutCase):
 
     def prepare(self, factory: str, needs_recovery: bool) -> None:
         """Begin with no store, or with one that has lost its power after the last batch."""
+        factory_named(factory)  # A later import would write bytecode, which changes the writer's calls.
         self.factory, self.initial = factory, self.make_directory()
         self.expected_states = self.states({})
         self.is_new = not needs_recovery
