@@ -113,6 +113,20 @@ class RivalTests(ForkScenario):
         self.assert_replaced(fork, old_id)
         self.assertEqual([[], [], []], [self.rivals_of(machine) for machine in self.machines])
 
+    def test_member_that_has_joined_a_recovered_cluster_does_not_report_it_as_a_rival(self):
+        self.form()
+        recover(self.machine)
+        self.assert_all_join(self.machine)
+        joiner, peer = (self.assembly(machine) for machine in self.machines[1:])
+        # The peer responded before the joiner had an origin, and before it listed the joiner.
+        origins = joiner.auto_membership._context.records.origins
+        history = origins.history
+        origins.history = history._replace(origin="")
+        joiner.auto_membership._rivals.record(peer.auto_membership.status()._replace(members=()))
+        self.assertEqual(1, len(self.rivals_of(self.machines[1])))
+        origins.history = history
+        self.assertEqual([], self.rivals_of(self.machines[1]))
+
     def test_old_members_that_start_after_a_recovery_wait_and_keep_their_data(self):
         self.form()
         *old, fork = self.machines

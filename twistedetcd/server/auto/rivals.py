@@ -116,7 +116,7 @@ class RivalWatch:
             status.state in (State.MEMBER, State.HELD)
             and status.peer_urls
             and not describe_foreign_seeds(local, status)
-            and (have_different_histories(local, status) or is_duplicate_member(local, status))
+            and _is_rival(local, status)
         ):
             self._sightings[status.peer_urls] = _Sighting(status, self._context.clock.seconds())
             if len(self._sightings) > SIGHTINGS_MAX:
@@ -130,7 +130,8 @@ class RivalWatch:
         """Return a description of each other history that serves clients, with the next step."""
         urls_by_history: dict[str, list[str]] = {}
         for status in self._recent_rivals():
-            if status.is_serving:
+            # A member that had only just joined may have taken the origin of that same history since.
+            if status.is_serving and _is_rival(self._local_status(), status):
                 history = describe_history(status)
                 if history == describe_history(self._local_status()):
                     history = "a separate store with the same IDs"
@@ -168,3 +169,7 @@ class RivalWatch:
         if reason != self._logged[0] or now - self._logged[1] >= REPEAT_LOG_SECONDS:
             self._logged = reason, now
             self._log.warn("waiting to serve restored or recovered data: {reason}", reason=reason)
+
+
+def _is_rival(ours: Status, theirs: Status) -> bool:
+    return have_different_histories(ours, theirs) or is_duplicate_member(ours, theirs)
