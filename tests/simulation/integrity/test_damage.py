@@ -96,7 +96,7 @@ class DamageTests(MembershipScenario):
         self.assert_stopped_for_damage(self.catch_up_from_damaged_leader(MEMBERS)[0], "member/snap")
 
     def test_damage_spreads_if_the_checksum_is_not_verified(self):
-        self.patch(RecordChecksum, "verify", lambda *_: None)
+        self.patch(RecordChecksum, "verify", lambda *_, **__: None)
         self.assertFalse(self.catch_up_from_damaged_leader()[1])
         # The simulation reports it too if the damaged revision is among those that a watch has seen.
         self.world.problems[:] = [text for text in self.world.problems if "elsewhere" not in text]
