@@ -233,6 +233,16 @@ class RolledBackDisks:
         wait_until(lambda: "divergence" not in self.warnings(), "the end of the warning")
         self.run_command(f"{revert} --yes")
         self.assertEqual({"oldest", "newest", "later"}, self.keys("m3"))
+        if self.is_auto:
+            self.keep_the_history_of_the_majority()
+
+    def keep_the_history_of_the_majority(self):
+        list_backups, *_ = commands_of("Restoring disk snapshots")
+        wait_for_log(self.members["m3"], "saved backup snapshot")
+        [keep] = re.findall(r"reaches revision \d\d? at .*\n +(.*)", self.run_command(list_backups))
+        self.run_command(keep)
+        states = re.findall(r"\| +(current|rejected|undecided) \|", self.run_command(list_backups))
+        self.assertEqual(["current", "rejected"], states)
 
     @if_long
     def test_member_that_differs_is_kept(self):

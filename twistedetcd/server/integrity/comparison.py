@@ -102,9 +102,9 @@ class KeyComparison:
             names = ", ".join(sorted(member.name or f"{member.id:x}" for member in differing))
             yield MemberWarning(
                 WarningKind.DIVERGENCE,
-                f"This member's data differs from that of {names}. Save the data of both sides before you "
-                'replace a member, because the majority need not be right; see "The members disagree" in '
-                "docs/emergencies.md.",
+                f"This member's data differs from that of {names}. Save the data of both sides now, before "
+                "a member is replaced or overwritten, because the majority need not be right; "
+                'see "The members disagree" in docs/emergencies.md.',
             )
 
     def _begin_round(self) -> None:

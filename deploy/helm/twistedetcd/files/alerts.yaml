@@ -83,7 +83,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found a member whose data differs from its own."
-          action: Run `twistedetcdctl check cluster`. Save the data of both sides before you replace a member.
+          action: Run `twistedetcdctl check cluster`. Stop the member that differs now, before the leader overwrites its data, and save both sides.
       - alert: TwistedetcdCertificateExpiring
         # The warning began earlier; its condition keeps certificates that live only for days from alerting.
         expr: >
