@@ -28,6 +28,25 @@ for number in range(50):
     backend.write({b"key": records, b"n": {b"%d" % number: b""}})
 os._exit(9)
 """
+FAILING_COPIES_SCRIPT = """
+import resource, signal, sys, tempfile
+from contextlib import suppress
+from unittest.mock import Mock
+from twistedetcd.backends.berkeleydb import BerkeleyDBBackend
+from twistedetcd.errors import BackendError
+from twistedetcd.server.storage.staged_store import StagedStore
+signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+resource.setrlimit(resource.RLIMIT_FSIZE, (6 << 20, resource.RLIM_INFINITY))
+for _ in range(8):
+    store = StagedStore(Mock(open=lambda: BerkeleyDBBackend(tempfile.mkdtemp(dir=sys.argv[1]), 8 << 20)))
+    backend = store.open()
+    with suppress(BackendError):
+        for batch in range(1000):
+            backend.write({b"key": {b"%d %d" % (batch, key): bytes(3000) for key in range(300)}})
+        sys.exit("no write has failed")
+    store.discard()
+    print(open("/proc/self/statm").read().split()[1])
+"""
 
 
 class BerkeleyDBConformanceTests(test_built_in.BerkeleyDBTests):
@@ -146,6 +165,14 @@ class FilesTests(SynchronousTestCase):
         self.assertEqual([], [name for name in os.listdir(self.home) if name.startswith("__db")])
 
     @extended
+    @extended
+    def test_copy_that_is_discarded_after_a_failed_write_frees_its_cache(self) -> None:
+        if sys.platform != "linux":
+            raise SkipTest("needs Linux")
+        command = [sys.executable, "-c", FAILING_COPIES_SCRIPT, self.directory]
+        resident_sizes = [int(line) for line in subprocess.check_output(command).split()]
+        self.assertLess(resident_sizes[-1], 1.2 * resident_sizes[1])
+
     def test_old_transaction_log_files_are_deleted(self) -> None:
         self.patch(berkeleydb, "TRANSACTION_LOG_FILE_BYTES", 1 << 20)
         backend = BerkeleyDBBackend(self.directory)

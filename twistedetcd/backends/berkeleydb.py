@@ -164,6 +164,7 @@ class BerkeleyDBBackend:
         """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
         self._file_path = os.path.join(directory, BERKELEYDB_FILE_NAME)
         self._has_written = False
+        self._expects_deletion = False
         self._durable_log_file_number = 0
         """The newest transaction log file whose name is known to be durable."""
         try:
@@ -278,7 +279,7 @@ class BerkeleyDBBackend:
         """
         Make every later call of Berkeley DB fail.  Even a read can write, when it evicts a page.
 
-        Closing then releases the files, but not the memory of the cache.
+        Closing then releases the files, but frees the cache only after `expect_deletion`.
         """
         with self.environment_mutex, suppress(db.DBError):  # The environment may have stopped by itself.
             self._failure = self._failure or _db_error_message(error)
@@ -331,6 +332,10 @@ class BerkeleyDBBackend:
             return store_damaged_error(self.path, _db_error_message(error))
         return BackendError(f"cannot {action} {self.path}: {self._failure or _db_error_message(error)}")
 
+    def expect_deletion(self) -> None:
+        """Let `close` write even after an error, because the files will not be opened again."""
+        self._expects_deletion = True
+
     def close(self) -> None:
         for undo in self._undo_logs:
             undo.close()
@@ -341,6 +346,9 @@ class BerkeleyDBBackend:
             self.environment.memp_sync()  # Closing would write these pages even after a failed sync.
         except db.DBError as error:
             self._stop_all_io(error)
+        if self._expects_deletion and self._failure:
+            with suppress(db.DBError):
+                self.environment.set_flags(db.DB_PANIC_ENVIRONMENT, 0)
         with suppress(db.DBError):
             self.environment.close()
         os.close(self._directory_lock)

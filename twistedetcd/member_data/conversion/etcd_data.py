@@ -64,6 +64,7 @@ from twistedetcd.snap.builder import StoreBuilder
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.install import copy_records
 from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.discarding import close_for_deletion
 from twistedetcd.wal.reading import committed_snapshots, verify
 
 _QUOTED_NAME_BYTES_MAX = 60
@@ -350,7 +351,7 @@ def copy_bbolt_to_backend(
             if verify_store(view, directory) != builder.checksum or not has_same_meta:
                 raise _damaged_copy_error(f"the records in {directory} differ from those written")
     except BaseException:
-        backend.close()
+        close_for_deletion(backend)
         raise
     return backend
 

@@ -8,6 +8,7 @@ from typing import Protocol
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, RunInThread
 from twistedetcd.record_checksum import RecordChecksum
+from twistedetcd.util.discarding import close_for_deletion
 from twistedetcd.util.logger import Logger
 
 
@@ -106,7 +107,9 @@ class StagedStore:
 
     def discard(self) -> None:
         """Close the backend and remove its files; it must not have been made active. Blocks."""
-        self.close()
+        backend, self._backend = self._backend, None
+        if backend is not None:
+            close_for_deletion(backend)
         self.files.discard()
 
     def put_in_use(self, active: SwappableBackend, run_in_worker: RunInThread) -> None:
@@ -114,7 +117,7 @@ class StagedStore:
         old, new, self._backend = active.target, self.backend, None
 
         def remove_old_store() -> None:
-            old.close()
+            close_for_deletion(old)
             self.files.remove_old_store()
 
         def on_unused() -> None:
