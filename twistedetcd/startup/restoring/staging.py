@@ -44,6 +44,7 @@ from twistedetcd.startup.restoring.succession import mark_unrecorded
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
 from twistedetcd.startup.waiting import AutoEnvironment
+from twistedetcd.util.discarding import close_for_deletion
 from twistedetcd.util.logger import Logger
 
 
@@ -82,10 +83,11 @@ class StagedRestore:
         self._config, self._environment, self._backups = config, environment, environment.backups
         self._directory, self._watch = directory, watch
         self._staged = directory.automatic_restore_staging
+        self._work: TargetWork | None = None
 
     def build(self, order: Order) -> Deferred[BuiltStore]:
         """Build a store.  The result can be cancelled, and fails with `BackupError` or `OSError`."""
-        work = TargetWork(self._environment.clock, self._backups)
+        work = self._work = TargetWork(self._environment.clock, self._backups)
         return work.run(lambda: self._try_each_snapshot(order, work))
 
     def commit(self, order: Order, staged: BuiltStore) -> None:
@@ -114,7 +116,9 @@ class StagedRestore:
         )
 
     def discard(self) -> None:
-        """Remove what is not committed."""
+        """Remove what is not committed.  Cancel any build first: this blocks until it changes no file."""
+        if self._work is not None:
+            self._work.wait_for_local_work()
         self._directory.discard_automatic_restore()
 
     def _warn(self, text: str) -> None:
@@ -149,12 +153,16 @@ class StagedRestore:
                 file.write(offset, chunk)
                 offset += len(chunk)
             backend = self._backups.load_snapshot(DBSnapshotReader(file), staged.store.path, check)
-        with closing(backend):
+        try:
             files.remove(path)
             replay = Replay(timeline, start, plan.goal, ApplierPlugins(self._config.applier).applier_wrappers)
             replay.run(backend, check)
             bump = max(0, order.situation.target.highest_revision - replay.revision) + REVISION_BUMP
             store = rewrite_for_new_cluster(backend, order.membership, bump)
+        except BaseException:
+            close_for_deletion(backend)
+            raise
+        backend.close()
         sync_directory_tree(files, staged.member)
         return BuiltStore(order.key, store, replay.revision, plan.time_ms)
 

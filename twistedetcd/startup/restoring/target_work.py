@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from threading import Event
 from typing import IO, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -30,14 +32,18 @@ class WatchedTarget:
     Attributes:
         step_count: Increases when a call begins and when it returns, so it is odd while the target works.
         is_abandoned: Makes `check` fail, and with it every call.
+        is_idle: Clear from each `check` until the next call, which is when the work may change local files.
     """
 
     def __init__(self, environment: RestoreEnvironment) -> None:
         self._target, self._require_target = environment.target, environment.require_target
         self.step_count, self.is_abandoned = 0, False
+        self.is_idle = Event()
+        self.is_idle.set()
 
     def check(self, fraction: float = 0.0) -> None:
         """Raise `StoppedError` if the work was abandoned.  It serves as a progress callback too."""
+        self.is_idle.clear()  # First, so that a thread that abandons the work either waits or is noticed.
         if self.is_abandoned:
             raise StoppedError
 
@@ -49,6 +55,7 @@ class WatchedTarget:
     def _step(self) -> Iterator[None]:
         self.check()
         self.step_count += 1
+        self.is_idle.set()
         try:
             yield
         finally:
@@ -112,9 +119,24 @@ class TargetWork:
                 f"no response to {len(hung_calls)} attempts; if the target works again, restart this member"
             )
             return fail(OSError(errno.ETIMEDOUT, reason))
-        outcome: Deferred[_ResultT] = self._environment.run_in_thread(work)
+        outcome: Deferred[_ResultT] = self._environment.run_in_thread(partial(self._run_in_thread, work))
         self._timer.start(1.0, self._check_progress, outcome, seconds_max, 0, 0)
         return outcome.addBoth(self._finish, seconds_max)
+
+    def _run_in_thread(self, work: Callable[[], _ResultT]) -> _ResultT:
+        try:
+            return work()
+        finally:
+            self.watched.is_idle.set()
+
+    def wait_for_local_work(self) -> None:
+        """
+        Block until work that has ended or was abandoned can change no more local files.
+
+        It stops at its next `WatchedTarget.check`.  A call to the target may hang, so this does not wait for
+        one, but the work stops when that call returns.
+        """
+        self.watched.is_idle.wait()
 
     def _check_progress(
         self, outcome: Deferred[_ResultT], seconds_max: float, last_count: int, stalled_seconds: int
