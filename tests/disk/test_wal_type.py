@@ -26,6 +26,8 @@ from twistedetcd.member_data import wal_selection
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.member_data.wal_selection import has_default_wal, select_wal
+from twistedetcd.mvcc.revision import record_key
+from twistedetcd.schema import META, SCHEDULED_COMPACTION_KEY
 
 
 def invert(entries):
@@ -102,6 +104,16 @@ class WALTypeTests(PluginCase):
         self.record.write_text("segments")
         self.assertEqual(ENTRIES, self.start_with("observing"))
         self.assertFalse(self.record.exists(), "another plugin may have encoded new entries")
+        self.assertEqual(ENTRIES, self.start_with("segments"))
+
+    def test_conversion_does_not_end_the_excuse_for_a_compaction_that_an_early_release_continued(self):
+        del self.installed["inverted"]
+        with self.open() as disk:
+            disk.backend.write({b"other": {b"key": b""}, META: {SCHEDULED_COMPACTION_KEY: record_key(1, 0)}})
+            disk.backend.target.write({b"other": {b"key": None}})
+        self.convert("sqlite")
+        self.convert("segments")
+        self.assertTrue(self.record.exists())
         self.assertEqual(ENTRIES, self.start_with("segments"))
 
     def test_recorded_segments_refuse_a_plugin_with_other_files(self):

@@ -7,16 +7,19 @@ import os
 import shlex
 from contextlib import ExitStack, closing
 
+from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.cli.utl.members import offline_wal_options
 from twistedetcd.cli.utl.stores import require_path_exists
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import ConfigError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.space import require_free_space
+from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.files.wal_directory import OLD_WAL_NAME, finish_wal_replacement, staging_wal_replacement
-from twistedetcd.files.wal_type import discard_wal_type, wal_type_path
+from twistedetcd.files.wal_type import discard_wal_type, read_wal_type, wal_type_path
 from twistedetcd.interfaces import IWAL, Recovered
 from twistedetcd.member_data.store.detection import has_etcd_database
-from twistedetcd.member_data.store.selection import find_active_store
+from twistedetcd.member_data.store.reading import open_backend_for_reading
+from twistedetcd.member_data.store.selection import find_active_store, open_backend
 from twistedetcd.member_data.wal_reading import read_from_first_usable_snapshot
 from twistedetcd.member_data.wal_selection import (
     DEFAULT_WAL,
@@ -27,6 +30,7 @@ from twistedetcd.member_data.wal_selection import (
     select_wal,
 )
 from twistedetcd.raft.types import ConfState
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, META, SCHEDULED_COMPACTION_KEY
 
 _SAVE_BYTES = 1 << 20
 """The size of one save, so that a WAL with segments can start new ones, and later purge them."""
@@ -53,8 +57,32 @@ def convert_wal(data_dir: str, wal_dir: str, spec: str) -> str:
     _require_clear_type(directory)
     if require_wal(directory.files, directory.wal).factory.name == new.factory.name:
         return ""
+    if not read_wal_type(directory.files, directory.wal):
+        _store_excused_checksum(directory.store)
     rewrite_wal(directory, spec)
     return os.path.join(directory.wal, OLD_WAL_NAME)
+
+
+def _store_excused_checksum(directory: StoreDirectory) -> None:
+    """
+    Do what the next start would do for a store whose compaction an early release may have continued.
+
+    The new WAL may have a record of its type, and a start then no longer excuses the outdated checksum.
+    """
+    location = find_active_store(directory)
+    if location is None or not _has_unfinished_compaction(directory, location):
+        return
+    with closing(ChecksummedBackend(open_backend(location.name, directory.path), directory.path)) as backend:
+        backend.verify(excuses_compaction=True)
+        backend.store_excused_checksum()
+
+
+def _has_unfinished_compaction(directory: StoreDirectory, location: StoreLocation) -> bool:
+    try:
+        with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
+            return view.get(META, SCHEDULED_COMPACTION_KEY) != view.get(META, FINISHED_COMPACTION_KEY)
+    except (ConfigError, MemberError):  # A WAL can be converted without its store, which the start examines.
+        return False
 
 
 def _require_clear_type(directory: DataDirectory) -> None:
