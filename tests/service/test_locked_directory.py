@@ -9,7 +9,7 @@ from functools import partial
 from threading import Event
 from typing import Any
 
-from twisted.internet.defer import inlineCallbacks
+from twisted.internet.defer import CancelledError, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.logger import formatEvent
 from twisted.python.failure import Failure
@@ -154,6 +154,19 @@ class SlowThreadTests(AutoCase):
         await self.finish_job_after_close_began(etcd)
         await stopped
         self.assertEqual([True, True], self.locked_at_job_ends)
+        self.assertFalse(self.is_locked(etcd))
+
+    async def test_cancelled_stop_holds_the_lock_for_a_job_and_reports_the_cancellation(self) -> None:
+        etcd = await self.started()
+        worker = self.pool(etcd, "worker")
+        worker.run(partial(self.slow_job, etcd))
+        join = worker.join
+        self.patch(worker, "join", lambda: (self.may_finish.set(), join()))
+        stopped = etcd.stopService()
+        await until(lambda: etcd._slot.opened is None)
+        stopped.cancel()
+        await self.assertFailure(stopped, CancelledError)
+        self.assertEqual([True], self.locked_at_job_ends)
         self.assertFalse(self.is_locked(etcd))
 
     async def test_stop_during_the_start_holds_the_lock_for_a_job(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 
 from prometheus_client.registry import Collector
 from twisted.application.service import MultiService
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 
@@ -97,7 +97,11 @@ class Resources:
 
     def close_when_idle(self) -> Deferred[Any]:
         """Like `close`, but the reactor runs while the threads finish.  Cancelling makes the wait block."""
-        return Deferred.fromCoroutine(self._wait_for_jobs()).addBoth(lambda _: self.close())
+
+        def close_and_pass_on(result: Failure | None) -> Deferred[Any]:
+            return maybeDeferred(self.close).addCallback(lambda _: result)
+
+        return Deferred.fromCoroutine(self._wait_for_jobs()).addBoth(close_and_pass_on)
 
     async def _wait_for_jobs(self) -> None:
         # A job's callback may submit another job, to any pool.
