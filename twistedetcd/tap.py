@@ -159,10 +159,7 @@ def _load_config(arguments: Sequence[str]) -> Config:
     from twistedetcd.startup import image
 
     config = with_root_password(parse(arguments, image.flag_variables(os.environ), _read_config_file))
-    try:
-        config = image.with_image_settings(config, os.environ)
-    except OSError as error:
-        raise ConfigError(f"cannot look for the member's data: {error}") from error
+    config = image.with_image_settings(config, os.environ)
     image.become_volume_owner(config)
     return config
 

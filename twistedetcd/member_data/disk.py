@@ -218,9 +218,9 @@ class MemberDisk:
 
     def stop_preallocating(self) -> None:
         """Interrupt the preparation of a WAL segment, so that a stopped member need not wait for its end."""
-        preallocator = getattr(self.wal, "_segment_preallocator", None)  # A plugin's WAL has none.
-        if preallocator is not None:
-            preallocator.close()
+        stop = getattr(self.wal, "stop_preallocating", None)  # It is not part of `IWAL`.
+        if stop is not None:
+            stop()
 
     def require_snapshot_space(self, missing_bytes: int, snapshot_bytes: int) -> None:
         """Raise `MemberError` unless the rest of a snapshot fits, if necessary in place of damaged data."""

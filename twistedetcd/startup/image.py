@@ -64,15 +64,18 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
 
     Raises:
         ConfigError: The password is unusable, or the member would start without the password, the settings,
-            the data or the snapshot that Bitnami's image would use.
-        OSError: The volume cannot be examined.
+            the data or the snapshot that Bitnami's image would use; or the volume cannot be examined.
     """
     try:
-        _refuse_ignored_settings(config, environment)
-        _refuse_ignored_data(config, environment)
-        config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
+        return _with_image_settings(config, environment)
     except OSError as error:
         raise ConfigError(f"cannot look for this member's settings and data: {error}") from error
+
+
+def _with_image_settings(config: Config, environment: Mapping[str, str]) -> Config:
+    _refuse_ignored_settings(config, environment)
+    _refuse_ignored_data(config, environment)
+    config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
     wants_snapshot = environment.get(SNAPSHOT_VARIABLE, "").lower() in ("yes", "true", "1")
     if wants_snapshot and not _holds_data(config.data_dir):
         directory = environment.get("ETCD_INIT_SNAPSHOTS_DIR") or "/init-snapshot"

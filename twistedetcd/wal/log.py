@@ -251,6 +251,10 @@ class SegmentedWAL:
         del self._unlocked_old_segments[:count]
         return count
 
+    def stop_preallocating(self) -> None:
+        """Interrupt the preparation of the next segment.  Only `close` may follow."""
+        self._segment_preallocator.close()
+
     def close(self) -> None:
         """Close the WAL after any write in flight.  Flushing the buffered hard state may raise `OSError`."""
         if self._is_closed:
