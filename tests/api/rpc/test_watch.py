@@ -379,10 +379,11 @@ class CancelTests(WatchCase):
             (watches.count, watches.lagging_watch_count, self.member.streams.count(module.STREAM_KIND)),
         )
         self.assertIsNone(self.running.store.changes)
+        periodic_jobs = "_purge|ClockDriftMonitor|KeyComparison|Sampler|WarningList"
         later = [
             call
             for call in self.running.clock.calls
-            if call.time > 5.0 and not re.search("_purge|ClockDriftMonitor|Sampler|WarningList", str(call))
+            if call.time > 5.0 and not re.search(periodic_jobs, str(call))
         ]
         self.assertEqual([], later)
 
