@@ -241,8 +241,9 @@ class RolledBackDisks:
         wait_for_log(self.members["m3"], "saved backup snapshot")
         [keep] = re.findall(r"reaches revision \d\d? at .*\n +(.*)", self.run_command(list_backups))
         self.run_command(keep)
-        states = re.findall(r"\| +(current|rejected|undecided) \|", self.run_command(list_backups))
-        self.assertEqual(["current", "rejected"], states)
+        rows = re.findall(r"\| +(current|rejected) \|.*Z \| +(\d+) \|", self.run_command(list_backups))
+        revision_by_state = {state: int(revision) for state, revision in rows}
+        self.assertLess(revision_by_state["current"], revision_by_state["rejected"])
 
     @if_long
     def test_member_that_differs_is_kept(self):
