@@ -266,13 +266,15 @@ class FailedCallTests(PowerCutCase):
         *_, failed = (index for index, line in enumerate(lines) if line.endswith(INJECTED))
         name, is_on_store = parse_call(lines[failed], directory)
         self.assertTrue(is_on_store, "the calls differ between two runs")
-        if name in SYNCS:
-            later_calls = {parse_call(line, directory) for line in lines[failed:]}
-            self.assertFalse(later_calls & {(write, True) for write in WRITES}, "a write followed")
         for line in lines:
             disk.apply_trace_line(line)
+        was_created = bool(disk.stdout_lines) or not self.is_new
+        # Berkeley DB rolls back a failed creation of its trees before it returns, which nothing can prevent.
+        if name in SYNCS and was_created:
+            later_calls = {parse_call(line, directory) for line in lines[failed:]}
+            self.assertFalse(later_calls & {(write, True) for write in WRITES}, "a write followed")
         self.assert_has_batches(self.factory, directory, disk, self.expected_states, "restart")
-        if disk.stdout_lines or not self.is_new:  # The member makes the creation of a store atomic.
+        if was_created:  # The member makes the creation of a store atomic.
             for seed in range(3):
                 self.assert_recovers(self.factory, disk, self.expected_states, len(lines), Random(seed))
 
