@@ -7,11 +7,24 @@ from typing import Any
 from twisted.internet.defer import inlineCallbacks
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase, TestCase
+from zope.interface.verify import verifyObject
 
 from tests.manual import programs
-from tests.service.support import config_of
+from tests.service.support import ServiceCase, config_of
+from twistedetcd import txn
 from twistedetcd.errors import Code, EtcdError
+from twistedetcd.interfaces import IApplierFactory
+from twistedetcd.member_data import applier_plugins
 from twistedetcd.service import EtcdService
+from twistedetcd.testing.applier import ApplierKit
+
+
+def documented_applier_factory() -> Any:
+    """Run the applier example in docs/plugins.md, and return an instance of its factory."""
+    [program] = [one for one in programs("plugins.md") if "IApplierFactory" in one]
+    names: dict[str, Any] = {"__name__": "no_spaces"}
+    exec(compile(program, "plugins.md", "exec"), names)
+    return names["Factory"]()
 
 
 class PortTests(SynchronousTestCase):
@@ -22,6 +35,31 @@ class PortTests(SynchronousTestCase):
         reactor = MemoryReactorClock()
         exec(compile(program, "grpc.md", "exec"), {"reactor": reactor})
         self.assertEqual(50051, reactor.tcpServers[0][0])
+
+
+class ApplierConformanceTests(ApplierKit, SynchronousTestCase):
+    """The applier example in docs/plugins.md passes the conformance suite."""
+
+    def setUp(self) -> None:
+        self.factory = documented_applier_factory()
+
+
+class ApplierTests(ServiceCase):
+    """The applier example in docs/plugins.md, in a member."""
+
+    async def test_applier_example_rejects_only_keys_with_a_space_in_puts_and_transactions(self) -> None:
+        factory = documented_applier_factory()
+        verifyObject(IApplierFactory, factory)
+        self.patch(applier_plugins, "select_plugin", lambda flag, word: (factory, {}))
+        etcd = await self.started(f"--applier={factory.name}")
+        client = etcd.client
+        await client.put(b"a", b"a value may have spaces")
+        for write in (lambda: client.put(b"b c", b"1"), lambda: client.txn([], [txn.put(b"b c", b"1")])):
+            refused = await self.assertFailure(write(), EtcdError)
+            self.assertEqual(Code.INVALID_ARGUMENT, refused.code)
+            self.assertEqual("a key must not contain a space", str(refused))
+        stored = await client.range(b"a", b"z")
+        self.assertEqual([b"a"], [record.key for record in stored.kvs])
 
 
 class InterceptorTests(TestCase):
