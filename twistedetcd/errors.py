@@ -266,7 +266,11 @@ class RequestTooLargeError(EtcdError):
 
 
 class DefragmentationError(EtcdError):
-    """An old member could not defragment under its write load.  Upgrade it, or retry under less."""
+    """
+    A member of an earlier release could not defragment, because clients wrote faster than it could copy.
+
+    Upgrade that member, or retry when there are fewer writes.
+    """
 
     code = Code.RESOURCE_EXHAUSTED
     message = "the store changes faster than it can be copied; defragment it when less is written"

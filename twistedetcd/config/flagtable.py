@@ -502,8 +502,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "",
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
-                if_unset="such peers are rejected; a member whose data directory was restored, or created "
-                "by the first 0.1.0, only warns.",
+                if_unset="such peers are rejected. But a member only warns if its data directory was "
+                "restored, or was created by a release without this check.",
             ),
             Flag(
                 "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."

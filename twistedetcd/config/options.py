@@ -94,8 +94,8 @@ class Options(TypedDict, total=False):
     peer_skip_client_san_verification: bool
     """
     Accept peers whose source address does not match their certificate's subject alternative names
-    (SANs). If unset, such peers are rejected; a member whose data directory was restored, or created by
-    the first 0.1.0, only warns.
+    (SANs). If unset, such peers are rejected. But a member only warns if its data directory was
+    restored, or was created by a release without this check.
     """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
