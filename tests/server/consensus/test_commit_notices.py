@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
@@ -13,7 +14,7 @@ from tests.server.harness import HeldWAL, idle_requests, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
+from twistedetcd.raft.types import ConfState, Entry, EntryType, Message, MessageType, Role, Snapshot
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.consensus.writes import Write
 
@@ -24,6 +25,7 @@ class CommitNoticeTests(SynchronousTestCase):
     """A leader sends appends before its own save, and announces a single commit after applying it."""
 
     is_sending_snapshot = False
+    is_apply_postponed = False
 
     def setUp(self) -> None:
         self.clock, self.wal = Clock(), HeldWAL()
@@ -61,7 +63,7 @@ class CommitNoticeTests(SynchronousTestCase):
         if self.error is not None:
             raise self.error
         self.events.append("applied")
-        return entries[-1].index
+        return 0 if self.is_apply_postponed else entries[-1].index
 
     def send(self, messages: Sequence[Message]) -> None:
         """See `twistedetcd.server.consensus.raftnode.PeerSender`."""
@@ -127,6 +129,77 @@ class CommitNoticeTests(SynchronousTestCase):
         self.assertNoResult(stopped)
         self.wal.release()
         self.successResultOf(stopped)
+
+    def test_failed_save_of_only_the_commit_index_stops_the_node(self) -> None:
+        self.hold_a_save_of_only_the_commit_index()
+        _, _, saved = self.wal.held.pop()
+        self.error = OSError("the disk failed")
+        saved.errback(self.error)
+        self.assertEqual([self.error], [failure.value for failure in self.failures])
+        self.put()
+        self.assertEqual([], self.wal.held)
+
+    def test_save_of_only_the_commit_index_that_fails_at_once_stops_the_node(self) -> None:
+        self.put()
+        error = OSError("the disk failed")
+        self.patch(self.wal, "save", lambda state, entries: fail(error))
+        self.receive(MessageType.APP_RESP, index=3)
+        self.error = error
+        self.put()
+        self.assertEqual([error], [failure.value for failure in self.failures])
+
+    def record_saves(self) -> None:
+        """Add each save to the events, as for a WAL that syncs before it returns."""
+        save = self.wal.save
+
+        def record_and_save(state, entries):
+            self.events.append("saved")
+            return save(state, entries)
+
+        self.patch(self.wal, "save", record_and_save)
+        self.events.clear()
+
+    def test_leader_applies_and_announces_a_commit_before_it_saves_the_commit_index(self) -> None:
+        self.put()
+        self.record_saves()
+        self.receive(MessageType.APP_RESP, index=3)
+        self.assertEqual(["applied", (TWO, 0, 3), (THREE, 0, 3), "saved"], self.events)
+        self.assertEqual(3, self.wal.hard_state.commit)
+
+    def test_follower_applies_and_responds_before_it_saves_the_commit_index(self) -> None:
+        term = self.raft.term + 1
+        append = Message(MessageType.APP, to=ONE, sender=TWO, term=term, log_term=self.raft.term, index=2)
+        self.node.step(append._replace(entries=(Entry(term, 3, b"put"),), commit=2))
+        self.node.flush()
+        self.record_saves()
+        self.node.step(append._replace(log_term=term, index=3, commit=3))
+        self.node.flush()
+        self.assertEqual([(TWO, 0, 0), "applied", "saved"], self.events)
+        self.assertEqual(3, self.wal.hard_state.commit)
+
+    def test_commit_index_of_a_membership_change_is_saved_while_the_change_waits_to_be_applied(self) -> None:
+        term = self.raft.term + 1
+        append = Message(MessageType.APP, to=ONE, sender=TWO, term=term, log_term=self.raft.term, index=2)
+        self.node.step(append._replace(entries=(Entry(term, 3, b"", EntryType.CONF_CHANGE),), commit=2))
+        self.node.flush()
+        self.is_apply_postponed = self.wal.holding = self.wal.holds_commit_index = True
+        self.events.clear()
+        self.node.step(append._replace(log_term=term, index=3, commit=3))
+        self.node.flush()
+        self.wal.release()
+        self.assertEqual(3, self.wal.hard_state.commit)
+        self.assertEqual(["applied"], self.events)
+        self.node.applied_to(3, term)
+        self.assertEqual(["applied", (TWO, 0, 0)], self.events)
+
+    def test_commit_index_is_not_saved_after_a_stop_during_the_responses(self) -> None:
+        """The WAL may be closed as soon as `stop` has fired."""
+        self.put()
+        self.node.on_applied.append(self.node.stop)
+        self.record_saves()
+        self.receive(MessageType.APP_RESP, index=3)
+        self.assertIn("applied", self.events)
+        self.assertNotIn("saved", self.events)
 
     def test_follower_applies_an_entry_only_after_saving_it(self) -> None:
         self.wal.holding = True
