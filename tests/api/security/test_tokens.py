@@ -193,6 +193,15 @@ class SignedTokenTests(TokenCase):
                 self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
             catch_warnings.assert_not_called()
 
+    def test_application_still_checks_the_length_of_its_own_keys(self):
+        short_key = rsa.generate_private_key(65537, 1024)
+        private, _ = _pem(short_key, self.mktemp())
+        strict = {"enforce_minimum_key_length": True}
+        for method in "RS256", "PS256":
+            token = self.log_in(self.tokens(method, private))
+            with self.assertRaises(jwt.InvalidKeyError):
+                jwt.decode(token, short_key.public_key(), [method], options=strict)
+
     def test_key_that_loads_but_cannot_sign_is_rejected_at_startup(self):
         """1024 bits are too few for PS512."""
         private, _ = _pem(rsa.generate_private_key(65537, 1024), self.path)

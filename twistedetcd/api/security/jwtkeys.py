@@ -12,8 +12,8 @@ from typing import Any
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
-from jwt import PyJWS, PyJWTError, get_algorithm_by_name
-from jwt.algorithms import HMACAlgorithm
+from jwt import PyJWS, PyJWTError
+from jwt.algorithms import HMACAlgorithm, get_default_algorithms
 
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import MemberError
@@ -60,7 +60,8 @@ class JWTKeys:
         self._signing_key = signing
         self._verification_key = verifying
         self.can_sign = signing is not None
-        algorithm = get_algorithm_by_name(method)
+        # This creates new objects.  `jwt.get_algorithm_by_name` returns one that an application shares.
+        algorithm = get_default_algorithms()[method]
         if isinstance(algorithm, HMACAlgorithm):
             algorithm = _AnySecretHMAC(algorithm.hash_alg)
         algorithm.prepare_key(verifying)  # raises if the key does not suit the algorithm
