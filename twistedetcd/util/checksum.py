@@ -6,6 +6,8 @@ import warnings
 from importlib.util import find_spec
 from platform import python_implementation
 
+from twistedetcd.util.local_warnings import ignore_warnings_locally
+
 __all__ = ["IS_COMPILED", "SLOW_CHECKSUM_ADVICE", "crc32c", "crc32c_of"]
 
 SLOW_CHECKSUM_ADVICE = (
@@ -18,8 +20,7 @@ def _has_google_extension() -> bool:
     """Without its wheel, as on musl and PyPy, google-crc32c is about a hundred times slower."""
     if python_implementation() == "PyPy":
         return False
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", RuntimeWarning)  # It is wrong if crc32c is used instead.
+    with ignore_warnings_locally():  # Its warning of a slow checksum is wrong if crc32c is used instead.
         from google_crc32c import implementation
     return bool(implementation == "c")
 

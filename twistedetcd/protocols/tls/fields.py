@@ -8,12 +8,10 @@ no access to extensions.  This module therefore reads the fields itself; it veri
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Hashable, Iterator
-from contextlib import contextmanager
+from collections.abc import Hashable
+from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import lru_cache
-from threading import RLock
 from typing import NamedTuple
 
 from cryptography import x509
@@ -22,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from OpenSSL import crypto
 
 from twistedetcd.protocols.tls import der
+from twistedetcd.util.local_warnings import ignore_warnings_locally
 
 EMAIL_NAME, DNS_NAME, URI_NAME, IP_NAME = (der.CONTEXT | number for number in (1, 2, 6, 7))
 """The tags of the kinds of alternative names that Go understands."""
@@ -30,7 +29,6 @@ NAME_KINDS = frozenset({EMAIL_NAME, DNS_NAME, URI_NAME, IP_NAME})
 _VERSION_TAG, _EXTENSIONS_TAG = (der.CONTEXT | der.CONSTRUCTED | number for number in (0, 3))
 _CODEC_BY_TAG = {der.UTF8_STRING: "utf-8", der.BMP_STRING: "utf-16-be", der.UNIVERSAL_STRING: "utf-32-be"}
 _CACHED_BYTES_MAX = 4096  # any peer can fill the cache, so its entries must be small
-_warning_filters_lock = RLock()
 
 
 class Extension(NamedTuple):
@@ -145,9 +143,6 @@ def comparable_name(name: der.Element) -> Hashable:
     return tuple((oid, *attribute_text(value).casefold().split()) for oid, value in name_attributes(name))
 
 
-@contextmanager
-def ignore_parser_warnings() -> Iterator[None]:
+def ignore_parser_warnings() -> AbstractContextManager[None]:
     """Keep what ``cryptography`` and pyOpenSSL say about unusual certificates out of the log."""
-    # The filters are global, so two threads in this block would restore each other's.
-    with _warning_filters_lock, warnings.catch_warnings(action="ignore"):
-        yield
+    return ignore_warnings_locally()
