@@ -128,15 +128,30 @@ class SyncFailureTests(StoreDirectoryCase):
         self.assertLessEqual({"db.lmdb", "store-1"}, set(os.listdir(self.directory)))
         self.assertEqual([b"first"], self.keys())
 
-    def test_sigint_during_store_replacement_loses_no_data(self) -> None:
+    def defragment_with_sigint(self, handler: Any) -> None:
+        """Defragment the store, while each sync is followed by a SIGINT for ``handler``."""
 
         def fsync(descriptor: int) -> None:
             FSYNC(descriptor)
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
 
-        backend = open_backend("lmdb", self.directory)
-        with syncing_with(fsync):
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, handler))
+        with closing(open_backend("lmdb", self.directory)) as backend, syncing_with(fsync):
             defragment_offline(backend, ReplacementStore("lmdb", self.directory)).close()
+
+    def test_sigint_during_store_replacement_loses_no_data(self) -> None:
+        self.defragment_with_sigint(signal.default_int_handler)
+        self.assertEqual([b"first"], self.keys())
+
+    def test_sigint_handler_that_exits_after_store_replacement_loses_no_data(self) -> None:
+        self.assertRaises(SystemExit, self.defragment_with_sigint, lambda *_: sys.exit())
+        self.assertEqual([b"first"], self.keys())
+
+    def test_application_receives_a_sigint_that_arrived_during_store_replacement(self) -> None:
+        handler = mock.Mock()
+        self.defragment_with_sigint(handler)
+        handler.assert_called_once()
+        self.assertIs(handler, signal.getsignal(signal.SIGINT))
         self.assertEqual([b"first"], self.keys())
 
     def test_defragmenting_a_memory_backend_does_not_touch_another_backends_files(self) -> None:

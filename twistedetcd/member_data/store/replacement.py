@@ -233,33 +233,36 @@ def defragment_offline(backend: IBackend, replacement: ReplacementStore) -> IBac
                 copy.write(batch)
         finally:
             view.close()
+        with _postponing_sigint():
+            replacement.make_active()
+            backend.close()
+            replacement.remove_old_store()
     except BaseException:
         copy.close()
-        replacement.discard()
+        replacement.discard()  # keeps a copy that has become active
         raise
-    with _ignoring_sigint():
-        try:
-            replacement.make_active()
-        except BaseException:
-            copy.close()
-            replacement.discard()
-            raise
-        backend.close()
-        replacement.remove_old_store()
     return copy
 
 
 @contextmanager
-def _ignoring_sigint() -> Iterator[None]:
-    """Ignore SIGINT during a critical section; only the main thread needs this."""
-    if current_thread() is not main_thread():
-        yield
+def _postponing_sigint() -> Iterator[None]:
+    """
+    Deliver SIGINT to an application's handler only after a critical section.
+
+    Python's default handler does not get the signal at all: the offline commands report its
+    ``KeyboardInterrupt`` as "nothing has changed".  Handlers interrupt only the main thread.
+    """
+    if current_thread() is not main_thread() or signal.getsignal(signal.SIGINT) is None:
+        yield  # `None` is a handler that Python did not install, and could not restore.
         return
-    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    received: list[int] = []
+    previous_handler = signal.signal(signal.SIGINT, lambda number, _: received.append(number))
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, previous_handler)
+        if received and previous_handler is not signal.default_int_handler:
+            signal.raise_signal(signal.SIGINT)
 
 
 def activate_staged_store(directory: StoreDirectory) -> None:
