@@ -19,7 +19,7 @@ class PortTests(SynchronousTestCase):
         first, second = free_ports(2)
         ports._reserved_ports -= {first, second}
         candidates = chain([first], repeat(first, 3), repeat(second))
-        self.patch(ports, "randrange", lambda least, most: next(candidates))
+        self.patch(ports, "_randrange", lambda least, most: next(candidates))
         self.assertEqual([[first], [second]], [free_ports(1), free_ports(1)])
 
 

@@ -8,11 +8,11 @@ whether a failed RPC is retried.  This module runs that loop until the RPC's dea
 from __future__ import annotations
 
 import os
-import random
 import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
+from random import SystemRandom
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -501,7 +501,7 @@ def connect(
             message_bytes_max=MESSAGE_BYTES_MAX if message_bytes_max is None else message_bytes_max,
         )
         channel = NetworkChannel(
-            endpoints, ChannelDependencies(dialer.connect, monotonic, random.random), **options
+            endpoints, ChannelDependencies(dialer.connect, monotonic, SystemRandom().random), **options
         )
     except BaseException:
         release_clock_callback()

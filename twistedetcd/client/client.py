@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import random
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from random import SystemRandom
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -91,7 +91,7 @@ class EtcdClient(InspectionClient):
         self._fast_path_get_function = getattr(channel, "get", None)
         self._fast_path_put_function = getattr(channel, "put", None)
         """Fast paths for single-key requests, which only the in-process channel provides."""
-        self.jitter: Callable[[], float] = getattr(channel, "jitter", random.random)
+        self.jitter: Callable[[], float] = getattr(channel, "jitter", SystemRandom().random)
         self._resources_to_close: dict[OpenResource, None] = {}
         self._reserved_places: dict[WaitingPlace, Deferred[None]] = {}
         """The places in work queues that are kept for the next take, and their reservations."""

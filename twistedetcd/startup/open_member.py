@@ -252,7 +252,7 @@ class MemberOpener:
             run_in_backend_writer=self._add_thread_pool("writer", 1).run,
             run_in_worker=worker.run,
             randrange=random.SystemRandom().randrange,
-            jitter=random.random,
+            jitter=random.SystemRandom().random,
             transport=transport,
             join_info=join_info,
             send_auto_request=_auto_request_sender(config, clock) if is_auto_mode else None,

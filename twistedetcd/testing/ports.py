@@ -9,7 +9,9 @@ import socket
 import tempfile
 from contextlib import suppress
 from pathlib import Path
-from random import randrange
+from random import SystemRandom
+
+_randrange = SystemRandom().randrange  # A user's tests may have seeded the shared generator.
 
 
 def _open_reservations() -> int:
@@ -53,6 +55,6 @@ def free_ports(count: int) -> list[int]:
     """Reserve ports below the ephemeral range, where no outgoing connection can take them."""
     ports: list[int] = []
     while len(ports) < count:
-        if reserve_port(port := randrange(10_000, 32_000)):
+        if reserve_port(port := _randrange(10_000, 32_000)):
             ports.append(port)
     return ports

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -73,6 +74,15 @@ class TracingTests(InterceptorCase):
             dict(span.attributes or {}),
         )
         self.assertEqual((None, trace.StatusCode.UNSET), (span.parent, span.status.status_code))
+
+    def test_span_ids_differ_and_do_not_advance_the_random_sequence_of_an_application(self) -> None:
+        state = random.getstate()
+        for _ in range(2):
+            self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        first, second = (span.context for span in self.spans())
+        self.assertNotEqual(first.trace_id, second.trace_id)
+        self.assertNotEqual(first.span_id, second.span_id)
+        self.assertEqual(state, random.getstate())
 
     def test_span_carries_the_configured_service_name_and_instance_id(self) -> None:
         self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)

@@ -42,6 +42,21 @@ class EmbeddedMemberTests(SynchronousTestCase):
     def setUp(self):
         self.config = config_of(self.mktemp())
 
+    def test_member_and_clients_do_not_advance_the_random_sequence_of_the_application(self):
+        program = """
+            import random
+            from twistedetcd import sync
+            from twistedetcd.testing.server import temporary_member
+
+            state = random.getstate()
+            with temporary_member() as member, sync.connect(member.url) as remote:
+                for client in member.client, remote:
+                    with client.watch("a"), client.lock("L"):
+                        client.queue("jobs").put("job")
+            assert state == random.getstate()
+        """
+        run_python(self, program)
+
     def test_failed_member_gives_the_cause_to_every_waiter_and_frees_its_directory(self):
         def assert_names_cause(kind, function, *arguments):
             self.assertIn("No space left", str(self.assertRaises(kind, function, *arguments)))

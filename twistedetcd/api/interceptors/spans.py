@@ -7,12 +7,12 @@ The SDK's processor and exporter are not used: they log through `logging` and ca
 from __future__ import annotations
 
 import os
-import random
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
 from math import inf
+from random import SystemRandom
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from grpc import RpcError, StatusCode, insecure_channel  # type: ignore[import-untyped]
@@ -172,7 +172,7 @@ class SpanQueue(SpanProcessor):
 
     def _back_off(self) -> None:
         # The jitter keeps all members from retrying at once.
-        self._retry_time = self._clock.seconds() + self._backoff_seconds * random.uniform(0.8, 1.0)
+        self._retry_time = self._clock.seconds() + self._backoff_seconds * SystemRandom().uniform(0.8, 1.0)
         self._backoff_seconds = min(2 * self._backoff_seconds, RETRY_BACKOFF_SECONDS_MAX)
 
     def _on_flush_timeout(self, failure: Failure) -> None:

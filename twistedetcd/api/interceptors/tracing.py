@@ -8,11 +8,13 @@ etcd 3.6 has them.
 from __future__ import annotations
 
 from functools import partial
+from random import SystemRandom
 from typing import Any
 
 from opentelemetry.context import Context
 from opentelemetry.sdk.resources import SERVICE_INSTANCE_ID, SERVICE_NAME, OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
 from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
@@ -64,9 +66,22 @@ def build_tracer(config: Config, processor: SpanProcessor) -> Tracer:
         sampler=ParentBasedTraceIdRatio(rate / SAMPLES_PER_MILLION_MAX),
         resource=OTELResourceDetector().detect().merge(Resource(resource_attributes)),
         shutdown_on_exit=False,
+        id_generator=_SystemIdGenerator(),
     )
     provider.add_span_processor(processor)
     return provider.get_tracer("twistedetcd", __version__)
+
+
+class _SystemIdGenerator(RandomIdGenerator):
+    """Draws IDs without the shared generator of `random`, which an application may have seeded."""
+
+    _random = SystemRandom()
+
+    def generate_span_id(self) -> int:
+        return self._random.randrange(1, 1 << 64)
+
+    def generate_trace_id(self) -> int:
+        return self._random.randrange(1, 1 << 128)
 
 
 @implementer(ICallLink)
