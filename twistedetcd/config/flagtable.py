@@ -502,8 +502,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "",
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
-                if_unset="such peers are rejected. But a member only warns if its data directory was "
-                "restored, or was created by a release without this check.",
+                if_unset="such peers are rejected. But if a member's data directory was restored, or was "
+                "created by a release without this check, the member accepts such peers and logs a warning.",
             ),
             Flag(
                 "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."

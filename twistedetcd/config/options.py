@@ -94,8 +94,8 @@ class Options(TypedDict, total=False):
     peer_skip_client_san_verification: bool
     """
     Accept peers whose source address does not match their certificate's subject alternative names
-    (SANs). If unset, such peers are rejected. But a member only warns if its data directory was
-    restored, or was created by a release without this check.
+    (SANs). If unset, such peers are rejected. But if a member's data directory was restored, or was
+    created by a release without this check, the member accepts such peers and logs a warning.
     """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
