@@ -4,12 +4,14 @@ import ast
 import re
 from itertools import product
 
-WORDS_MAX = 65
-"""Three lines in the console.  Without a limit, semicolons could make two sentences of any length."""
+SENTENCES_MAX = 4
+"""The cause, its effect and two alternative remedies.  Joining these into fewer sentences hides the cases."""
+WORDS_MAX = 90
+"""Four lines in the console.  Without a limit, semicolons could make a sentence of any length."""
 UNKNOWN = "X"
 
 
-def is_brief(text, sentences_max=2):
+def is_brief(text, sentences_max=SENTENCES_MAX):
     """Return whether a text is short enough, and has at most one command."""
     prose, command_count = re.subn("`[^`]*`", UNKNOWN, text)
     sentences = re.split(r"(?<=[.!?])\s+", prose.strip())

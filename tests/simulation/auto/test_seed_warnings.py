@@ -1,5 +1,6 @@
 """Members warn of a seed that has moved or was removed, and of no other.  The printed remedies work."""
 
+import re
 from dataclasses import replace
 from math import inf
 
@@ -23,8 +24,8 @@ NOTICE_SECONDS = 4 * POLL_SECONDS
 OLD_URL = "http://10.0.0.3:2380"
 NEW_URL = "http://10.0.0.9:2380"
 REMEDIES = (
-    "Start a new member at that address with an empty data directory, or else restart the members, one at a "
-    "time, with the current addresses in --initial-cluster."
+    "restart the members, one at a time, with the current addresses in --initial-cluster, or start a new "
+    "member at that address with an empty data directory."
 )
 
 
@@ -118,6 +119,18 @@ class AbsenceTests(SeedSteps, AutoScenario):
         self.run_for(POLL_SECONDS + 1)
         self.assertEqual([True], [one.is_learner for one in self.listed() if OLD_URL in one.peer_urls])
         self.assertEqual({}, self.messages())
+
+    def test_seed_that_is_listed_under_another_name_is_advised_an_update_first_which_clears_the_warning(self):
+        self.form()
+        seed = self.machines[2]
+        other_name = "http://m3.test:2380"
+        self.cluster.machines_by_url[other_name] = [seed]
+        self.request_and_wait(MemberUpdateRequest(ID=seed.member_id, peerURLs=[other_name]), self.leader)
+        self.assert_warned_by("m1", "m2")
+        before_empty_directory, _, _ = self.messages()["m1"].partition("empty data directory")
+        [url] = re.findall(r"`twistedetcdctl member update ID --peer-urls=(\S+)`", before_empty_directory)
+        self.request_and_wait(MemberUpdateRequest(ID=seed.member_id, peerURLs=[url]), self.leader)
+        self.wait_until(lambda: not self.messages(), NOTICE_SECONDS)
 
     def test_election_does_not_clear_the_warning(self):
         self.form()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 
@@ -84,11 +85,16 @@ class AbsentSeedCheck:
     def _describe(self, name: str) -> MemberWarning:
         urls = ",".join(self._config.initial_cluster[name])
         # Not "start that seed": a member that has moved still has the seed's name, and must keep its data.
+        # URLs are compared without DNS, so the seed may be running.  That case comes first, because an
+        # operator who followed the other advice would empty a healthy member.
         return MemberWarning(
             WarningKind.BACKUP,
-            f"No member has the address of the seed {name}, {urls}, so after a total loss the others would "
-            "wait for it, and neither restore nor form the cluster. Start a new member at that address "
-            "with an empty data directory, or else restart the members, one at a time, with the current "
-            "addresses in --initial-cluster.",
+            f"The address of the seed {name}, {urls}, is not in the member list. If a member already runs "
+            "there, but is listed under another hostname or IP address, run "
+            f"`twistedetcdctl member update ID --peer-urls={shlex.quote(urls)}` with that member's ID. If no "
+            "member runs there, the other seeds would wait for it after a total loss, and neither restore "
+            "nor form the cluster. In that case, restart the members, one at a time, with the current "
+            "addresses in --initial-cluster, or start a new member at that address with an empty data "
+            "directory.",
             subject=SUBJECT_PREFIX + urls,
         )
