@@ -26,6 +26,7 @@ from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.identity.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warnings.commands import format_member_command
 from twistedetcd.util.tracebacks import drop_traceback
 
 REHEARSAL_INTERVAL_SECONDS = 600.0
@@ -108,6 +109,7 @@ def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, loc
     own = [one for one in target.histories if local.id in one.ids]
     has_rivals = any(one.is_ours and one not in own for one in loss.current)
     may_own_be_damaged = not own or own[0].damage or local.id in target.damaged_restores
+    backup_now = format_member_command(config.advertise_client_urls, "backup now")
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
     elif reason is Reason.DAMAGED and may_own_be_damaged:
@@ -120,11 +122,11 @@ def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, loc
         recovery = describe_recovery(config, target.highest_revision)
         step = f"Complete that timeline, or if this history is the one to keep, {recovery}"
     elif not any(one.has_had_snapshot for one in own):
-        step = "Run `twistedetcdctl backup now`, which reports why it fails"
+        step = f"Run `{backup_now}`, which reports why it fails"
     elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):
         step = f"Choose a history with `{format_list_command(config)}`"
     elif reason is Reason.POINT_UNAVAILABLE and loss.point == LATEST:
-        step = "Take a new snapshot with `twistedetcdctl backup now`"
+        step = f"Take a new snapshot with `{backup_now}`"
     elif reason is Reason.POINT_UNAVAILABLE:
         step = "Restart the members with --restore-if-empty=latest"
     else:

@@ -1,6 +1,7 @@
-"""Every warning is one or two sentences with at most one command."""
+"""Every warning is a few sentences with at most one command."""
 
 import ast
+import re
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -38,14 +39,21 @@ class BrevityTests(SynchronousTestCase):
         self.assertEqual([], [(name, text) for name, text in found if not is_brief(text)])
 
     @extended
-    def test_reason_of_a_pending_action_is_one_sentence_because_its_warning_adds_one(self):
+    def test_reason_of_a_pending_action_is_one_sentence_because_its_warning_refers_to_it(self):
         found = read_arguments("set_pending", "description")
         self.assertTrue(found)
         self.assertEqual([], [text for _, text in found if text == UNKNOWN or not is_brief(text, 1)])
 
-    def test_third_sentence_second_command_or_endless_sentence_is_not_brief(self):
+    @extended
+    def test_no_warning_prints_a_command_that_needs_one_endpoint_without_naming_it(self):
+        texts = [text for _, text in read_arguments("MemberWarning", "message")]
+        for name in WRITER_BY_FORWARDER.values():
+            texts.append((PACKAGE / name).read_text())
+        self.assertEqual([], re.findall("`twistedetcdctl (?:snapshot save|backup now).*", "\n".join(texts)))
+
+    def test_fifth_sentence_second_command_or_endless_sentence_is_not_brief(self):
         self.assertTrue(is_brief("Release 0.6.0 wrote a.db. Run `one. two`."))
-        for text in "One. Two. Three.", "Run `one` and `two`.", "word; " * (WORDS_MAX + 1):
+        for text in "One. Two. Three. Four. Five.", "Run `one` and `two`.", "word; " * (WORDS_MAX + 1):
             self.assertFalse(is_brief(text), text)
 
     def test_reader_follows_variables_and_branches(self):

@@ -474,8 +474,10 @@ class WarningTests(AdviceScenario):
         self.lose_all()
         self.backups.faults.refused_suffix = ".db"
         self.write(b"restored")
-        [command] = find_commands(self.read_warning("would not restore itself"))
-        match = find_command(CTL_TOOL, shlex.split(command)[1:])
+        [command] = re.findall("`(.*?)`", self.read_warning("would not restore itself"))
+        endpoints, _, *arguments = shlex.split(command)
+        self.assertEqual(f"ETCDCTL_ENDPOINTS={self.machine.config.advertise_client_urls[0]}", endpoints)
+        match = find_command(CTL_TOOL, arguments)
         self.assertEqual(("backup now", []), (match.command.name, list(match.remaining_arguments)))
         self.backups.faults.refused_suffix = ""
         Deferred.fromCoroutine(self.assembly(self.machine).backups.take_snapshot())  # what its RPC calls

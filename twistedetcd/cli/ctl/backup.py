@@ -41,7 +41,8 @@ COMMANDS = (
         "",
         "Save a snapshot in a member's backup target",
         _backup_now_command,
-        description="Specify exactly one endpoint. The command ends when the snapshot has been verified.",
+        description="Specify exactly one endpoint. If ETCDCTL_ENDPOINTS is set, change it instead of giving "
+        "--endpoints.\nThe command ends when the snapshot has been verified.",
         example="backup now --endpoints=10.0.0.1:2379",
     ),
 )

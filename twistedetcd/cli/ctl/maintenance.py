@@ -174,7 +174,8 @@ COMMANDS = (
         "<file>",
         "Download a backup of one member's database",
         _save_snapshot,
-        description="Specify exactly one endpoint. The file appears only when the download is complete.",
+        description="Specify exactly one endpoint. If ETCDCTL_ENDPOINTS is set, change it instead of giving "
+        "--endpoints.\nThe file appears only when the download is complete.",
         example="snapshot save backup.db --endpoints=10.0.0.1:2379",
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from twistedetcd.cluster.alarms import Alarms, alarm_name
 from twistedetcd.cluster.members import Cluster
@@ -11,6 +11,7 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.leader_change.stalls import StallMonitor
 from twistedetcd.server.warning_list import MemberWarning, WarningKind
+from twistedetcd.server.warnings.commands import format_member_command
 
 LEADERLESS_SECONDS_MIN = 30.0
 PENDING_SECONDS_MIN = 30.0
@@ -49,14 +50,15 @@ def stall_warnings(stalls: StallMonitor) -> Iterator[MemberWarning]:
         yield MemberWarning(WarningKind.STORAGE_STALLED, message)
 
 
-def deletion_warnings(deleted_path: str) -> Iterator[MemberWarning]:
+def deletion_warnings(deleted_path: str, client_urls: Sequence[str] = ()) -> Iterator[MemberWarning]:
     """Warn if the member's data is no longer at a path.  Its open files may be the only copy."""
     if deleted_path:
+        command = format_member_command(client_urls, "snapshot save snapshot.db")
         yield MemberWarning(
             WarningKind.DAMAGE,
             f"{deleted_path} was deleted, emptied or replaced, so this member cannot be restarted on this "
-            "data. Save a snapshot from it now with `twistedetcdctl snapshot save snapshot.db`, or replace "
-            "it if the other members are healthy.",
+            f"data. Keep the member running, and save a snapshot from it now with `{command}`. If the "
+            "cluster has other members and they are healthy, you can replace this member instead.",
             subject="deleted",
         )
 
