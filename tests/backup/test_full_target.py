@@ -105,7 +105,9 @@ class FullTargetTests(BackupCase):
 
     def test_old_timeline_stays_if_the_newest_snapshot_is_missing(self):
         self.start_and_fill_target().unlink()
-        self.assert_old_timeline_stays(warning="is missing from the backup; keeping the expired timelines")
+        self.assert_old_timeline_stays(
+            warning="missing from the backup; keeping the expired timelines; check what else uses the target"
+        )
 
 
 class RemovedMemberTests(FilesCase):

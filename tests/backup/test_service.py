@@ -376,13 +376,28 @@ class WarningTests(BackupCase):
         self.put(15)
         self.assertEqual("", self.listed())
 
+    @extended
+    def test_snapshot_that_cannot_be_staged_blames_the_data_directory_and_not_the_target(self):
+        self.start(backup_interval_seconds=40)
+        with patch.object(environment, "require_free_space", side_effect=MemberError("the disk is full")):
+            self.put(15)
+        self.assertRegex(self.listed(), "the disk is full.*Check that the data directory")
+        self.assertNotIn("target", self.listed())
+
+    def test_state_that_cannot_be_saved_blames_the_data_directory_and_not_the_target(self):
+        self.start()
+        with patch.object(writer, "replace_file", side_effect=OSError(errno.ENOENT, "gone")):
+            self.put()
+        self.assertRegex(self.listed(), "gone; check the data directory")
+        self.assertNotIn("target", self.listed())
+
     def test_lost_files_warn_for_a_while(self):
         self.patch(service, "INCIDENT_REMINDER_SECONDS", 20)
         self.start()
         self.stop()
         shutil.rmtree(self.source)
         self.start()
-        self.assertIn("check that the target is mounted", self.listed())
+        self.assertIn("check that the target is mounted and that nothing else deletes", self.listed())
         self.advance(20)
         self.assertEqual("", self.listed())
 

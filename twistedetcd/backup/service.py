@@ -22,7 +22,7 @@ from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.key_warnings import KeyWarnings
 from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
 from twistedetcd.backup.rehearsal import Rehearsal
-from twistedetcd.backup.snapshots import SnapshotScheduler
+from twistedetcd.backup.snapshots import SnapshotScheduler, StagingError
 from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.targets import DirectoryTarget, key_ids_of
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
@@ -155,6 +155,7 @@ class BackupService(Service):
         self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
         self._last_incident = self._last_error = ""
         self._last_error_time = -inf
+        self._is_last_error_local = False
         self._last_success_time = 0.0
         self._failure_count = 0
         self._log_limiter = LogLimiter(member.clock)
@@ -206,7 +207,7 @@ class BackupService(Service):
         """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
         yield from self._staleness_warnings()
         if self._clock.seconds() - self._incident_time < INCIDENT_REMINDER_SECONDS:
-            message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
+            message = f"The backup needs attention: {self._last_incident}."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
         if self._is_listing_overdue:
             message = (
@@ -220,7 +221,7 @@ class BackupService(Service):
         yield from self._rehearsal.warnings()
 
     def _staleness_warnings(self) -> Iterator[MemberWarning]:
-        """Yield a warning if the backup is stale, with the likely cause: the quorum or the target."""
+        """Warn if the backup is stale, with the likely cause: the quorum, the target or the local disk."""
         status = self.status()
         has_uploaded = self._timeline_writer.archived_index or status.last_success_time
         has_first_upload_failed = self._archive_job.is_failing and not has_uploaded
@@ -235,7 +236,10 @@ class BackupService(Service):
         if self._is_up_to_date or has_first_upload_failed:
             if self._clock.seconds() - self._last_error_time < INCIDENT_REMINDER_SECONDS:
                 problem += f"; the last error was: {self._last_error}"
-            advice = "Check that the target is reachable, writable and has free space."
+            if self._is_last_error_local:
+                advice = "Check that the data directory is writable and has free space for a snapshot."
+            else:
+                advice = "Check that the target is reachable, writable and has free space."
         else:
             problem += ", and no quorum confirms that this member is up to date"
             advice = "Reconnect it to the others."
@@ -513,6 +517,7 @@ class BackupService(Service):
 
     def _report_failure(self, step: str, failure: Failure) -> None:
         self._last_error, self._last_error_time = failure.getErrorMessage(), self._clock.seconds()
+        self._is_last_error_local = isinstance(failure.value, StagingError)
         self._count_failure()
         # Not the whole message, which can name another file at each attempt.
         cause = getattr(failure.value, "strerror", None) or type(failure.value).__name__

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from functools import partial
 from io import BufferedRandom
 from math import ceil, inf
+from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -19,7 +20,7 @@ from twistedetcd.backup.missing_writes import MissingWritesCheck
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.retention import RetentionPolicy
 from twistedetcd.config import Config
-from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.errors import BackupError, MemberError, StoppedError
 from twistedetcd.interfaces import IImage
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
@@ -32,6 +33,12 @@ SNAPSHOT_RETRY_SECONDS_MAX = 300.0
 SNAPSHOT_BYTES_PER_SECOND_MIN = 10_000_000
 """A snapshot that is copied, uploaded and verified more slowly than this is overdue."""
 _STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
+
+_Result = TypeVar("_Result")
+
+
+class StagingError(BackupError):
+    """The local copy of a snapshot could not be written, which is not the fault of the backup target."""
 
 
 class SnapshotScheduler:
@@ -267,17 +274,23 @@ class SnapshotScheduler:
 
     async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
         """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
-        run_in_thread = self._environment.run_in_thread
-        file: BufferedRandom = await run_in_thread(
+        file = await self._run_staging_step(
             partial(self._environment.create_staging_file, self._data_dir, db_snapshot.size_bytes)
         )
         with ExitStack() as on_error:
             on_error.enter_context(file)
             chunks, budget = db_snapshot.chunks(), TimeBudget(self._member.clock.seconds)
             while data := _read_slice(chunks, budget):
-                await run_in_thread(partial(file.write, data))
+                await self._run_staging_step(partial(file.write, data))
             on_error.pop_all()
         return file
+
+    async def _run_staging_step(self, step: Callable[[], _Result]) -> _Result:
+        try:
+            result: _Result = await self._environment.run_in_thread(step)
+        except (OSError, MemberError) as error:
+            raise StagingError(str(error)) from error
+        return result
 
 
 def _read_slice(chunks: Iterator[bytes], budget: TimeBudget) -> bytes:

@@ -104,7 +104,8 @@ class TimelineWriter:
         previous_key_id: The key that the data directory's last run encrypted with, if any.
         has_diverged: Whether the archive has entries that the log may lack.  The caller resets it.
         record: The history record that the timeline is known to end with, without its time.
-        incidents: Problems that did not stop the backup but need an operator.  The caller removes them.
+        incidents: Problems that did not stop the backup but need an operator, each with what to check.
+            The caller removes them.
         is_closed: Set by the caller, so that abandoned work does not overwrite the next run's state.
     """
 
@@ -326,7 +327,10 @@ class TimelineWriter:
         except OSError as error:
             # If the data directory is failing, the archive is needed more than ever.
             if not self._is_state_unsaved:
-                self.incidents.append(f"cannot save the backup's state, but archiving continues: {error}")
+                self.incidents.append(
+                    f"cannot save the backup's state, but archiving continues: {error}; check the data "
+                    "directory and its disk"
+                )
             self._is_state_unsaved = True
         else:
             self._is_state_unsaved = False
@@ -484,7 +488,7 @@ class TimelineWriter:
         try:
             _check_restorable(own_timeline, max(one.last_index for one in expired), verified)
         except BackupError as error:
-            self.incidents.append(f"{error}; keeping the expired timelines")
+            self.incidents.append(f"{error}; keeping the expired timelines; check what else uses the target")
             return []
         for timeline in expired:
             self._delete_files(timeline, timeline_file_names(timeline))
@@ -497,7 +501,7 @@ class TimelineWriter:
         try:
             deque(timeline.read_snapshot(snapshot), maxlen=0)
         except BackupError as error:
-            self.incidents.append(f"{error}; keeping an older snapshot")
+            self.incidents.append(f"{error}; keeping an older snapshot; check what else uses the target")
             if self.snapshot == snapshot:
                 self.snapshot = None
             return False
