@@ -18,6 +18,8 @@ from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.auto.shell import find_commands
 
+NEW_SEEDS = {**CONFIG.initial_cluster, "new": ("http://10.0.0.9:2380",)}
+
 
 class KeepCase(BackupCase):
     def run_member(self, put_count=1, **settings):
@@ -181,6 +183,25 @@ class CurrentHistoryTests(KeepCase):
         self.assert_current(child)
         self.assertRegex(self.listing(), rf"{parent} \| +replaced by {child}")
         self.assertEqual([], find_commands(self.listing()))
+
+    def replace_history_that_has_two_lists_of_seeds(self):
+        """Return the timeline that has the old seeds, and the disk of its member."""
+        old_timeline = self.run_member()
+        old_disk = self.disk.crashed(1.0)
+        self.disk.remove(self.state_path)  # The next timeline stands for that of another member.
+        self.run_member(initial_cluster=NEW_SEEDS)
+        child = self.run_member(force_new_cluster=True, initial_cluster=NEW_SEEDS)
+        self.assertIn(f"replaced by {child}", self.listing())
+        return old_timeline, old_disk
+
+    def test_replaced_history_is_not_offered_although_one_of_its_timelines_has_the_old_seeds(self):
+        self.replace_history_that_has_two_lists_of_seeds()
+        self.assertEqual([], find_commands(self.listing()))
+
+    def test_history_with_the_old_seeds_is_offered_once_it_continues_as_a_rival(self):
+        old_timeline, self.disk = self.replace_history_that_has_two_lists_of_seeds()
+        self.run_member(put_count=6)
+        self.assertIn(f"--timeline={old_timeline}", "".join(find_commands(self.listing())))
 
     def test_point_that_a_replaced_history_has_is_not_taken_from_its_descendant(self):
         parent = self.run_member(put_count=3)

@@ -60,13 +60,20 @@ def find_standings(whole: TargetFacts, clusters: Sequence[TargetFacts]) -> list[
         # The members of one history can have different seeds, as after one has joined a static cluster.
         views = [(loss, own) for loss in losses if (own := loss.target.histories[position]).is_ours]
         standing = _find_state(whole, history, views)
-        for loss, own in views:
-            if _would_keep_help(loss, own):
-                missing_key = loss.target.key_needed_to_keep(own)
-                standing = standing._replace(timeline_to_keep=own.our_timeline_id, missing_key=missing_key)
-                break
+        # One view is enough to replace a history.  Another view may be that of a removed seed, whose
+        # timeline has the old list of seeds for ever, and which takes the descendant for another cluster's.
+        if standing.state is not State.REPLACED:
+            standing = _add_keep_offer(standing, views)
         standings.append(standing)
     return standings
+
+
+def _add_keep_offer(standing: Standing, views: Sequence[tuple[Situation, HistoryFacts]]) -> Standing:
+    for loss, own in views:
+        if _would_keep_help(loss, own):
+            missing_key = loss.target.key_needed_to_keep(own)
+            return standing._replace(timeline_to_keep=own.our_timeline_id, missing_key=missing_key)
+    return standing
 
 
 def _find_state(
@@ -92,7 +99,7 @@ def _would_restore(loss: Situation, history: HistoryFacts) -> bool:
 
 
 def _would_keep_help(loss: Situation, history: HistoryFacts) -> bool:
-    if not history.has_had_snapshot or loss.successor_of(history):
+    if not history.has_had_snapshot:
         return False
     action, reason = decide(loss)
     return loss.chosen is not history if action is Action.RESTORE else reason in _REASONS_THAT_KEEP_ENDS
