@@ -1,18 +1,21 @@
 """The Makefile's help and its clean-up."""
 
 import re
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.config import parse
+
 ROOT = Path(__file__).parents[1]
 INTERNAL_TARGETS = {"help", "berkeleydb", "tools"}
 
 
-def make(target, directory=ROOT):
-    command = ["make", "--no-print-directory", target]
+def make(target, directory=ROOT, *arguments):
+    command = ["make", "--no-print-directory", target, *arguments]
     return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
@@ -22,6 +25,15 @@ class MakefileTests(SynchronousTestCase):
         declared = " ".join(re.findall(r"^\.PHONY: (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE))
         self.assertEqual(["run", "test", "check", "format", "docs", "clean"], listed[:6])
         self.assertCountEqual(set(declared.split()) - INTERNAL_TARGETS, listed)
+
+    def test_run_logs_in_the_readable_format_unless_its_arguments_choose_another(self):
+        for arguments, log_format in ("", "console"), ("--log-format=json", "json"):
+            recipe = make("run", ROOT, "--dry-run", f"ARGS={arguments}").replace("\\\n", "")
+            _, *flags = shlex.split(recipe.splitlines()[-1])
+            self.assertEqual(log_format, parse(flags, {}, open).log_format)
+
+    def test_run_passes_no_log_format_that_would_conflict_with_the_environment(self):
+        self.assertNotIn("--log-format", make("run", ROOT, "--dry-run", "ETCD_LOG_FORMAT=json"))
 
     def test_clean_removes_products_and_keeps_data_directories(self):
         checkout = Path(self.mktemp())
