@@ -138,6 +138,25 @@ class WarningTests(BrowserCase):
         expect(warnings).to_be_hidden(timeout=60_000)
         self.assertEqual([], self.problems)
 
+    def test_header_shows_by_text_shape_and_color_that_its_member_has_a_warning(self):
+        def read_symbol():
+            script = "(one) => ['content', 'color'].map((name) => getComputedStyle(one, '::before')[name])"
+            return connection.evaluate(script)
+
+        connection = self.page.locator("#connection")
+        self.visit("cluster")
+        self.log_in("root")
+        expect(connection).to_contain_text("1 warning")
+        warned_shape, warned_color = read_symbol()
+        self.screenshot("header")
+        other = {"ID": "1", "name": "m2", "warnings": [{"kind": "backup", "message": "It is late."}]}
+        self.page.route("**/inspect/warnings", lambda route: route.fulfill(json={"members": [other]}))
+        expect(connection).not_to_contain_text("warning")
+        shape, color = read_symbol()
+        self.assertNotEqual(warned_shape, shape)
+        self.assertNotEqual(warned_color, color)
+        self.assertEqual([], self.problems)
+
     @if_long
     def test_each_kind_is_shown_once_and_other_wordings_stay_unfolded(self):
         def report(name, *messages):

@@ -2,11 +2,12 @@
 
 import { call, revision, session, state } from "./api.js";
 import { clusterView } from "./cluster.js";
+import { count } from "./format.js";
 import { keysView } from "./keys.js";
 import { leasesView } from "./leases.js";
 import { closeDialogs, currentRoute, dialog, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
 import { usageView } from "./usage.js";
-import { clearWarnings, refreshWarnings } from "./warnings.js";
+import { clearWarnings, countWarnings, refreshWarnings } from "./warnings.js";
 
 // A view fills the page until its signal aborts.  It may return a function that takes new URL parameters.
 const VIEWS = { cluster: clusterView, keys: keysView, usage: usageView, leases: leasesView };
@@ -71,6 +72,14 @@ function showProblem(text) {
   document.body.classList.toggle("degraded", Boolean(text));
 }
 
+function showConnectedMember() {
+  const { header, members } = state.overview;
+  const name = members.find((one) => one.ID === header.member_id)?.name;
+  const warningCount = countWarnings(header.member_id);
+  find("#connection").classList.toggle("warned", warningCount > 0);
+  patch(find("#connection"), name, warningCount > 0 && ` · ${count(warningCount, "warning")}`, ` · revision ${revision()}`);
+}
+
 async function poll() {
   try {
     state.overview = await call("inspect/overview", {}, AbortSignal.timeout(5000));
@@ -78,10 +87,10 @@ async function poll() {
     showProblem(needsLogin ? "" : `Disconnected. ${error.message} Retrying…`);
     return;
   }
-  const { header, members, leader } = state.overview;
+  const { leader } = state.overview;
   const { user } = session.get();
   showProblem(leader ? "" : "This member has no leader. Keys are unavailable until a majority of members is reachable.");
-  patch(find("#connection"), members.find((one) => one.ID === header.member_id)?.name, ` · revision ${revision()}`);
+  showConnectedMember();
   find("#logout").hidden = !user;
   patch(find("#logout"), user && `Log out ${user}`);
   if (!current) route();

@@ -64,6 +64,13 @@ function render(reports) {
     .filter(({ warnings }) => warnings.length)));
 }
 
+const allReports = () => [...(state.warnings ?? []), ...pendingActions(state.warnings)];
+
+/** Return how many of the warnings that this user may read are a member's. */
+export const countWarnings = (memberID) => allReports()
+  .filter(({ ID }) => ID === memberID)
+  .flatMap(({ warnings = [] }) => warnings).length;
+
 /** Reload the warnings if that is due, or if the user has changed. */
 export async function refreshWarnings(element) {
   const { token } = session.get();
@@ -73,7 +80,7 @@ export async function refreshWarnings(element) {
     if (token !== session.get().token) return;
     [state.warnings, due] = [reports, performance.now() + (reports ? POLL_MS : DENIED_MS)];
   }
-  patch(element, render([...(state.warnings ?? []), ...pendingActions(state.warnings)]));
+  patch(element, render(allReports()));
 }
 
 /** Forget the warnings, which the next user may not be allowed to see. */
