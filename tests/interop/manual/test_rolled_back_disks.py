@@ -1,24 +1,18 @@
 """Members whose disks went back in time follow the manual's commands, as printed."""
 
-import os
 import re
-import shlex
 import shutil
-import subprocess
-from contextlib import closing
 from pathlib import Path
 
 from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
-from tests.interop.procedures import steps_of
+from tests.interop.manual.emergency_commands import BUMP, Operator, commands_of
 from tests.interop.self_managing import AUTO, eventually
-from tests.interop.servers import ENVIRONMENT, script, wait_until
+from tests.interop.servers import wait_until
 from tests.tiers import if_long
-from twistedetcd import sync
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, PutRequest
 
 NAMES = ("m1", "m2", "m3")
-BUMP = 1_000_000_000
 PUTS_IN_FLIGHT = 500
 FREQUENT_CHECKS = {
     "twistedetcd.server.integrity.comparison.FIRST_DELAY_SECONDS": 0.5,
@@ -27,20 +21,8 @@ FREQUENT_CHECKS = {
 }
 
 
-def commands_of(heading):
-    return [command for command, _ in steps_of("emergencies.md", heading)]
-
-
-class RolledBackDisks:
-    """
-    Three members with peer TLS and backups.
-
-    Attributes:
-        is_auto: Whether the cluster manages itself.
-        has_wal_dirs: Whether each member has a separate WAL directory.
-    """
-
-    is_auto = has_wal_dirs = False
+class RolledBackDisks(Operator):
+    """Three members with peer TLS and backups."""
 
     def setUp(self):
         self.scratch = Path(self.mktemp()).absolute()
@@ -57,9 +39,6 @@ class RolledBackDisks:
         for name in NAMES:
             wait_for_log(self.members[name], "saved backup snapshot")
 
-    def connect(self, name):
-        return closing(sync.connect([self.members[name].endpoint], call_seconds=5))
-
     def put(self, name, key):
         with self.connect(name) as client:
             eventually(lambda: client.put(key, "value"), "a put")
@@ -67,13 +46,6 @@ class RolledBackDisks:
     def keys(self, name):
         with self.connect(name) as client:
             return {key for key in ("oldest", "older", "newest", "later") if client.get(key)}
-
-    def wait_for_voters(self):
-        wait_until(lambda: sum(not one.isLearner for one in self.members.members().values()) == 3, "voters")
-
-    def volumes(self, name):
-        server = self.members[name]
-        return [server.data, *[server.directory / "wal"] * self.has_wal_dirs]
 
     def take_disk_snapshot(self, name):
         self.keys(name)  # A linearizable read shows that the member has all writes.
@@ -91,57 +63,6 @@ class RolledBackDisks:
         for name in self.members.live:
             self.members.stop(name)
 
-    def run_command(self, command, host="m1", status=0):
-        """Run a command of the manual with this cluster's paths and addresses, and return its output."""
-        if command == "systemctl stop etcd":
-            self.members.stop(host)
-            return ""
-        data, *wal_dirs = (shlex.quote(str(volume)) for volume in self.volumes(host))
-        if " recover /var/lib/etcd" in command:
-            command += "".join(f" --wal-dir={wal_dir}" for wal_dir in wal_dirs)
-        for printed, actual in {
-            "sudo -u etcd ": "",
-            "/opt/twistedetcd/bin/": "",
-            "NUMBER": str(BUMP),
-            "https://10.0.0.1:2379": self.members["m1"].endpoint,
-            "/var/lib/etcd": data,
-            "s3://bucket/etcd": shlex.quote(str(self.target)),
-        }.items():
-            command = command.replace(printed, actual)
-        environment = {
-            **ENVIRONMENT,
-            "PATH": f"{Path(script('x')).parent}{os.pathsep}{os.environ['PATH']}",
-            "ETCDCTL_ENDPOINTS": ",".join(self.members[name].endpoint for name in NAMES),
-        }
-        done = subprocess.run(
-            command,
-            shell=True,
-            cwd=self.scratch,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=120,
-        )
-        self.assertEqual(status, done.returncode, f"{command}: {done.stdout}{done.stderr}")
-        return done.stdout
-
-    def replace(self, name):
-        """Start a member without its data, after adding it to a static cluster."""
-        members = self.members
-        for volume in self.volumes(name):
-            shutil.rmtree(volume)
-        if self.is_auto:
-            members[name].start()
-            return
-        with self.connect(members.leader()) as client:
-            for member in client.members():
-                if member.name == name:
-                    client.remove_member(member.ID)
-            eventually(lambda: client.add_member([members.peer_url(name)]), "the addition")
-        members[name].start(
-            members.initial_cluster([*members.live, name]), "--initial-cluster-state=existing"
-        )
-
     def rebuild_from(self, newest):
         """Follow steps 3 to 7 of the procedure for disk snapshots."""
         *_, recover, check_hashes = commands_of("Restoring disk snapshots")
@@ -155,10 +76,6 @@ class RolledBackDisks:
         hashes = [line.split(", ")[1] for line in self.run_command(check_hashes).splitlines()]
         self.assertEqual([hashes[0]] * 3, hashes)
         self.assertGreater(self.members.status(newest).header.revision, BUMP)
-
-    def warnings(self):
-        command = [script("twistedetcdctl"), f"--endpoints={self.members['m1'].endpoint}", "check", "cluster"]
-        return subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=60).stdout
 
     def test_cluster_is_rebuilt_from_the_newest_of_three_disk_snapshots(self):
         for name, key in (("m1", "oldest"), ("m3", "older"), ("m2", "newest")):
