@@ -46,7 +46,8 @@ class Operator:
     def run_command(self, command, host="m1", status=0):
         """Run a command of the manual with this cluster's paths and addresses, and return its output."""
         if command == "systemctl stop etcd":
-            self.members.stop(host)
+            if host in self.members.live:
+                self.members.stop(host)
             return ""
         if command == "systemctl start etcd":
             self.members.start(host)
@@ -56,6 +57,8 @@ class Operator:
             command += "".join(f" --wal-dir={wal_dir}" for wal_dir in wal_dirs)
         for printed, actual in {
             "sudo -u etcd ": "",
+            "chown etcd ": f"chown {os.getuid()} ",
+            "/var/tmp": ".",
             "/opt/twistedetcd/bin/": "",
             "NUMBER": str(BUMP),
             "https://10.0.0.1:2379": self.members["m1"].endpoint,

@@ -96,6 +96,55 @@ class SingleMember(DamagedMember):
             self.assertGreater(client.put("health", "good"), BUMP)
             self.assertEqual(b"value", client.get("later").value)
 
+    def export_and_restore(self):
+        """Damage the WAL of the stopped member, and follow the advice for that."""
+        overwrite(min(self.damaged.data.glob("member/wal/*.wal")), VALUE, VALUE.upper())
+        self.damaged.run()
+        wait_until(lambda: "is corrupt" in self.damaged.log.read_text(), "the error", self.damaged.log)
+        if not self.is_auto:  # A self-managing member waits instead.
+            self.wait_for_exit(self.damaged)
+        *export, _, _ = commands_of("Without a backup")
+        for command in export:
+            self.run_command(command)
+        self.follow("Moving data aside")
+        self.follow("Restoring a snapshot file")
+        self.assert_is_repaired()
+
+    def test_export_after_a_clean_stop_has_every_write_with_users_and_leases(self):
+        self.start_cluster(["m1"], "--backend-batch-interval=1h")
+        self.run_command("twistedetcdctl user add alice:secret")
+        lease = self.run_command("twistedetcdctl lease grant 3600").split()[1]
+        self.run_command(f"twistedetcdctl put leased value --lease={lease}")
+        self.members.stop("m1")
+        self.export_and_restore()
+        self.assertEqual("alice\n", self.run_command("twistedetcdctl user list"))
+        self.assertIn("[leased]", self.run_command(f"twistedetcdctl lease timetolive {lease} --keys"))
+
+    def test_export_after_a_kill_lacks_the_writes_that_were_only_in_the_wal(self):
+        self.start_cluster(["m1"], "--backend-batch-interval=1h")
+        self.members.stop("m1")
+        self.members.start("m1")
+        with self.connect("m1") as client:
+            client.put("last", "value")
+        self.members.kill("m1")
+        self.export_and_restore()
+        with self.connect("m1") as client:
+            self.assertIsNone(client.get("last"))
+
+    def test_salvage_saves_the_keys_of_a_store_that_cannot_be_exported(self):
+        self.start_cluster(["m1"])
+        self.lose_a_record()
+        stop, export, _, dump, revert = commands_of("Without a backup")
+        self.run_command(stop)
+        shutil.copytree(self.damaged.data, self.scratch / "m1.etcd")
+        self.run_command(export, status=1)
+        self.run_command(dump)
+        self.follow("Moving data aside")
+        self.members.start("m1")
+        *_, confirmation = self.run_command(revert).splitlines()
+        self.run_command(confirmation)
+        self.assert_is_repaired()
+
 
 class ThreeMembers(DamagedMember):
     NAMES = ("m1", "m2", "m3")

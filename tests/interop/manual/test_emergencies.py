@@ -48,6 +48,7 @@ SECTIONS_TESTED_ELSEWHERE = (
     "The root password is lost",  # in test_doc_procedures
     "Restoring disk snapshots",  # in test_rolled_back_disks
     "A running member warns of damage",  # in test_damaged_members
+    "Without a backup",  # in test_damaged_members
     "On Kubernetes",  # in tests.deploy
 )
 NAMES = ("m1", "m2", "m3")
