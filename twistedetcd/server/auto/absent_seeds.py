@@ -91,10 +91,10 @@ class AbsentSeedCheck:
             WarningKind.BACKUP,
             f"The address of the seed {name}, {urls}, is not in the member list. If a member already runs "
             "there, but is listed under another hostname or IP address, run "
-            f"`twistedetcdctl member update ID --peer-urls={shlex.quote(urls)}` with that member's ID. If no "
-            "member runs there, the other seeds would wait for it after a total loss, and neither restore "
-            "nor form the cluster. In that case, restart the members, one at a time, with the current "
-            "addresses in --initial-cluster, or start a new member at that address with an empty data "
-            "directory.",
+            f"`twistedetcdctl member update ID --peer-urls={shlex.quote(urls)}` with its ID, and make sure "
+            "that its --initial-advertise-peer-urls matches. If no member runs there, the other seeds would "
+            "wait for it forever after a total loss. In that case, restart the members, one at a time, with "
+            "the current addresses in --initial-cluster, or start a new member at that address with an empty "
+            "data directory.",
             subject=SUBJECT_PREFIX + urls,
         )
