@@ -54,7 +54,7 @@ class MetricsTests(SynchronousTestCase):
             ("etcd_debugging_mvcc_current_revision", 3),
             ("etcd_debugging_mvcc_compact_revision", -1),
             ("etcd_debugging_mvcc_keys_total", 2),
-            ("etcd_mvcc_db_total_size_in_bytes", self.running.pending.size_bytes()),
+            ("etcd_mvcc_db_total_size_in_bytes", self.running.write_buffer.size_bytes()),
         ):
             self.assertEqual(value, found[name], name)
         self.running.end_turn()

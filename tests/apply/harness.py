@@ -57,12 +57,12 @@ class ApplierHarness:
     def __init__(self, stack: Stack | None = None) -> None:
         self.stack = Stack() if stack is None else stack
         self.store = self.stack.store
-        self.lessor = Lessor(self.stack.pending, TTL_MIN_SECONDS)
+        self.lessor = Lessor(self.stack.write_buffer, TTL_MIN_SECONDS)
         self.lessor.restore()
         for key, lease_id in self.stack.restored.items():
             self.lessor.attach(key, lease_id)
-        self.cluster = Cluster(self.stack.pending)
-        self.auth, self.alarms = AuthStore(self.stack.pending), Alarms(self.stack.pending)
+        self.cluster = Cluster(self.stack.write_buffer)
+        self.auth, self.alarms = AuthStore(self.stack.write_buffer), Alarms(self.stack.write_buffer)
         self.compactions: list[tuple[int, Work[None]]] = []
         self.applier = StoreApplier(
             self.store,
@@ -116,7 +116,7 @@ class ApplierHarness:
 
     def state(self) -> tuple[int, dict[bytes, bytes], int]:
         """Return everything that a request could have changed."""
-        return self.store.revision, self.stack.stored(), self.stack.pending.operations
+        return self.store.revision, self.stack.stored(), self.stack.write_buffer.operations
 
 
 def op_range(key: bytes, range_end: bytes = b"", **fields: Any) -> RequestOp:

@@ -111,12 +111,12 @@ class RevokeTests(LeaseCase):
         for _ in work:
             slices += 1
             self.assertEqual(count, self.member.store.range(b"k", b"l", 0, 1)[1])
-            self.assertFalse(self.member.stack.pending.is_sealable)
+            self.assertFalse(self.member.stack.write_buffer.is_sealable)
             self.assertIn(A, self.member.lessor)
         self.assertEqual(3, slices)  # `apply` ran the first slice, and the last one does not yield
         self.assertEqual(set(), self.live_keys())
         self.assertNotIn(A, self.member.lessor)
-        [(key, _)] = self.member.stack.pending.range(LEASE, b"", None)
+        [(key, _)] = self.member.stack.write_buffer.range(LEASE, b"", None)
         self.assertEqual(B, int.from_bytes(key, "big"))
 
 

@@ -219,7 +219,7 @@ class CostTests(RangeCase):
         self.member.delete(b"400", b"500")
 
     def count_records_read(self, **fields: Any) -> int:
-        buffer = self.member.stack.pending
+        buffer = self.member.stack.write_buffer
         with mock.patch.object(buffer, "records", wraps=buffer.records) as read:
             self.find(**fields)
         return sum(len(call.args[0]) for call in read.call_args_list)

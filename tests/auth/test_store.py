@@ -26,8 +26,8 @@ class StoreCase(SynchronousTestCase):
     """An auth store with authentication enabled, root, and a user ``ann`` with a role of the same name."""
 
     def setUp(self) -> None:
-        self.pending = WriteBuffer(MemoryBackend())
-        self.auth = AuthStore(self.pending)
+        self.write_buffer = WriteBuffer(MemoryBackend())
+        self.auth = AuthStore(self.write_buffer)
         self.auth.restore()
         self.auth.add_user("root", b"hash", False)
         self.auth.grant_role("root", "root")
@@ -170,7 +170,7 @@ class RenewalTests(StoreCase):
         self.assertEqual(Caller("ann", self.auth.revision), self.auth.renew(caller))
 
     def test_snapshot_that_skips_changes_prevents_the_renewal_of_earlier_callers_only(self):
-        follower = AuthStore(self.pending)
+        follower = AuthStore(self.write_buffer)
         follower.restore()
         earlier = Caller("ann", follower.revision)
         self.auth.delete_user("ann")

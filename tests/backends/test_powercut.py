@@ -189,7 +189,7 @@ class CompactionPowerCutTests(PowerCutCase):
                 self.resumed_count += 1
                 run(stack.store.resume_compaction(revision))
             self.assertEqual(self.compacted.stored(), stack.stored())
-        stack.pending.close()
+        stack.write_buffer.close()
 
     def test_lmdb_store_resumes_its_compaction(self) -> None:
         self.check(LMDB)

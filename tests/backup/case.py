@@ -133,7 +133,7 @@ class BackupCase(SynchronousTestCase):
     def member_state(self):
         """Return the member's HashKV, leases, users, roles and alarms."""
         return self.disk_member.hash(), [
-            list(self.disk_member.pending.range(name, b"", None)) for name in BUCKETS
+            list(self.disk_member.write_buffer.range(name, b"", None)) for name in BUCKETS
         ]
 
     def restored_state(self, *flags):

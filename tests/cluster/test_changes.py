@@ -51,8 +51,8 @@ class ChangesCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.backend = MemoryBackend()
-        self.pending = WriteBuffer(self.backend)
-        self.cluster = Cluster(self.pending)
+        self.write_buffer = WriteBuffer(self.backend)
+        self.cluster = Cluster(self.write_buffer)
         self.apply(add_change(MEMBER_1))
 
     def apply(self, *changes: ConfChange) -> None:
@@ -68,17 +68,17 @@ class ChangesCase(SynchronousTestCase):
 
     def restarted(self) -> Cluster:
         """Return the cluster as a restarted member loads it."""
-        cluster = Cluster(self.pending)
+        cluster = Cluster(self.write_buffer)
         cluster.restore()
         return cluster
 
     def assert_refused(self, error: type[EtcdError], *changes: ConfChange) -> None:
         """Check that each change is rejected and has no effect."""
-        before = self.cluster.members, self.cluster.removed, self.pending.operations
+        before = self.cluster.members, self.cluster.removed, self.write_buffer.operations
         for change in changes:
             self.assertIsInstance(self.cluster.validate_conf_change(change), error)
             self.assertIsInstance(self.cluster.apply(change), error)
-        after = self.cluster.members, self.cluster.removed, self.pending.operations
+        after = self.cluster.members, self.cluster.removed, self.write_buffer.operations
         self.assertEqual(before, after)
 
 
@@ -113,7 +113,7 @@ class AddTests(ChangesCase):
         self.assert_refused(TooManyLearnersError, add_change(Member(4, ("http://e:2380",), is_learner=True)))
         self.assert_refused(PeerURLExistError, add_change(LEARNER._replace(id=4)))
         self.apply(add_change(MEMBER_2))
-        two_learner_cluster = Cluster(self.pending, learners_max=2)
+        two_learner_cluster = Cluster(self.write_buffer, learners_max=2)
         two_learner_cluster.restore()
         self.assertIsNone(
             two_learner_cluster.apply(add_change(Member(4, ("http://e:2380",), is_learner=True)))
@@ -121,9 +121,9 @@ class AddTests(ChangesCase):
         self.assertEqual(2, len(two_learner_cluster.learners))
 
     def test_change_without_a_member_id_is_a_no_op(self) -> None:
-        operations = self.pending.operations
+        operations = self.write_buffer.operations
         self.apply(ConfChange())
-        self.assertEqual(operations, self.pending.operations)
+        self.assertEqual(operations, self.write_buffer.operations)
 
     def test_malformed_or_mismatched_change_context_raises_value_error(self) -> None:
         for context in (b"", b"{", b"[]", b"null", MEMBER_1.to_json()):
@@ -178,8 +178,8 @@ class RemoveTests(ChangesCase):
         self.apply(add_change(LEARNER), remove_change(LEARNER.id))
         self.assertEqual(([MEMBER_1], [0x3F]), (self.cluster.members, self.cluster.removed))
         self.assertEqual((True, False), (self.cluster.is_removed(0x3F), self.cluster.is_removed(1)))
-        self.assertIsNone(self.pending.get(MEMBERS, b"3f"))
-        self.assertEqual(b"removed", self.pending.get(MEMBERS_REMOVED, b"3f"))
+        self.assertIsNone(self.write_buffer.get(MEMBERS, b"3f"))
+        self.assertEqual(b"removed", self.write_buffer.get(MEMBERS_REMOVED, b"3f"))
         self.apply(add_change(LEARNER._replace(id=4)))
 
     def test_removed_id_is_rejected_even_after_restart(self) -> None:
@@ -199,7 +199,7 @@ class RemoveTests(ChangesCase):
         self.assertFalse(self.cluster.is_removed(3))
 
     def test_corrupt_removed_id_fails_restore(self) -> None:
-        self.pending.put(MEMBERS_REMOVED, b"xyz", b"removed")
+        self.write_buffer.put(MEMBERS_REMOVED, b"xyz", b"removed")
         self.assertRaises(BackendError, self.restarted)
 
 
@@ -214,15 +214,15 @@ class ReplayTests(ChangesCase):
             remove_change(0x3F),
         )
         self.apply(*history)
-        before, operations = self.cluster.members, self.pending.operations
+        before, operations = self.cluster.members, self.write_buffer.operations
         for change in history:
             self.cluster.apply(change)
         self.cluster.set_attributes(0x3F, "three", ("http://d:2379",))
-        self.assertEqual((before, operations), (self.cluster.members, self.pending.operations))
+        self.assertEqual((before, operations), (self.cluster.members, self.write_buffer.operations))
 
     def test_restore_discards_previous_in_memory_membership(self) -> None:
         self.apply(add_change(LEARNER), add_change(MEMBER_2), remove_change(2))
         for bucket, key in ((MEMBERS, b"3f"), (MEMBERS_REMOVED, b"2")):
-            self.pending.delete(bucket, key)
+            self.write_buffer.delete(bucket, key)
         self.cluster.restore()
         self.assertEqual(([MEMBER_1], []), (self.cluster.members, self.cluster.removed))

@@ -89,15 +89,15 @@ class ClusterTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.backend = MemoryBackend()
-        self.pending = WriteBuffer(self.backend)
-        self.cluster = Cluster(self.pending)
+        self.write_buffer = WriteBuffer(self.backend)
+        self.cluster = Cluster(self.write_buffer)
 
     def restored(self) -> Cluster:
         """Return the cluster as a restarted member loads it."""
-        batch = self.pending.seal()
+        batch = self.write_buffer.seal()
         if batch is not None:
             self.backend.write(batch)
-            self.pending.drop_committed_batch()
+            self.write_buffer.drop_committed_batch()
         cluster = Cluster(WriteBuffer(self.backend))
         cluster.restore()
         return cluster
@@ -122,50 +122,50 @@ class ClusterTests(SynchronousTestCase):
         self.cluster.add(FULL_MEMBER)
         self.cluster.add(MINIMAL_MEMBER)
         self.cluster.set_version("3.6.0")
-        names = [name for name, _ in self.pending.range(MEMBERS, b"", None)]
+        names = [name for name, _ in self.write_buffer.range(MEMBERS, b"", None)]
         self.assertEqual([b"5", b"8e9e05c52164694d"], names)
-        self.assertEqual(b"3.6.0", self.pending.get(CLUSTER, CLUSTER_VERSION))
+        self.assertEqual(b"3.6.0", self.write_buffer.get(CLUSTER, CLUSTER_VERSION))
 
     def test_downgrade_is_stored_in_etcd_format_and_survives_restart(self) -> None:
         self.assertEqual("", self.restored().downgrade)
         self.cluster.set_downgrade("3.5.0")
         self.assertEqual(("3.5.0", "3.5.0"), (self.cluster.downgrade, self.restored().downgrade))
         stored = b'{"target-version":"3.5.0","enabled":true}'
-        self.assertEqual(stored, self.pending.get(CLUSTER, b"downgrade"))
+        self.assertEqual(stored, self.write_buffer.get(CLUSTER, b"downgrade"))
         self.cluster.set_downgrade("")
         self.assertEqual(("", ""), (self.cluster.downgrade, self.restored().downgrade))
         stored = b'{"target-version":"","enabled":false}'
-        self.assertEqual(stored, self.pending.get(CLUSTER, b"downgrade"))
+        self.assertEqual(stored, self.write_buffer.get(CLUSTER, b"downgrade"))
 
     def test_storage_version_is_written_only_from_cluster_version_3_6(self) -> None:
         for version, stored in {"3.5.0": None, "3.6.0": b"3.6.0", "3.0.0": None, "x": b"3.6.0"}.items():
             self.cluster.set_version(version)
-            self.assertEqual(stored, self.pending.get(META, STORAGE_VERSION))
+            self.assertEqual(stored, self.write_buffer.get(META, STORAGE_VERSION))
             self.assertEqual("3.6.0" if stored else "3.5.0", self.restored().storage_version)
 
     def test_storage_version_that_etcd_had_not_written_yet_is_added(self) -> None:
         self.cluster.set_version("3.6.0")
-        self.pending.delete(META, STORAGE_VERSION)
+        self.write_buffer.delete(META, STORAGE_VERSION)
         self.assertEqual("3.6.0", self.restored().storage_version)
 
     def test_storage_version_that_etcd_had_not_updated_yet_is_corrected(self) -> None:
         for version, outdated in (("3.6.0", b"3.7.0"), ("3.7.0", b"3.6.0")):
             self.cluster.set_version(version)
             self.assertEqual(version, self.cluster.storage_version)
-            self.pending.put(META, STORAGE_VERSION, outdated)
+            self.write_buffer.put(META, STORAGE_VERSION, outdated)
             self.assertEqual(version, self.restored().storage_version)
 
     def test_attributes_of_unknown_member_are_ignored(self) -> None:
         self.cluster.set_attributes(7, "seven", ())
         self.assertEqual([], self.cluster.members)
-        self.assertEqual(0, self.pending.operations)
+        self.assertEqual(0, self.write_buffer.operations)
 
     def test_corrupt_member_record_fails_restore_with_one_line_error(self) -> None:
-        self.pending.put(MEMBERS, b"5", b"{}")
+        self.write_buffer.put(MEMBERS, b"5", b"{}")
         error = self.assertRaises(BackendError, self.restored)
         self.assertNotIn("\n", str(error))
 
     def test_corrupt_downgrade_record_fails_restore(self) -> None:
         for data in (b"{", b"[]", b"\xff"):
-            self.pending.put(CLUSTER, b"downgrade", data)
+            self.write_buffer.put(CLUSTER, b"downgrade", data)
             self.assertRaises(BackendError, self.restored)

@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.compatibility.surface import class_members
+from tests.server.harness import MemberHarness
 from tests.tiers import extended
 from twistedetcd._moved.tables import MEMBER_RENAMES_BY_MODULE
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
@@ -31,6 +32,10 @@ class MemberAliasTests(SynchronousTestCase):
         call.remote_closed = True
         call.expected_body_bytes = 5
         self.assertEqual((True, 5), (call.is_remote_closed, call.due))
+
+    def test_member_has_its_write_buffer_under_the_old_name(self):
+        member = MemberHarness().member
+        self.assertIs(member.write_buffer, member.pending)
 
     def test_enum_member_has_its_old_name(self):
         self.assertIs(KeepaliveAction.KEEP_OPEN, Verdict.KEEP)

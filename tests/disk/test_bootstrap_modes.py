@@ -97,10 +97,10 @@ class BareMember:
         """Commit the backend with the given consistent index."""
         disk = self.disk
         disk.consistent_index.write(index, 1, self.raft.status().configuration)
-        batch = disk.pending.seal()
+        batch = disk.write_buffer.seal()
         assert batch is not None
         disk.backend.write(batch)
-        disk.pending.drop_committed_batch()
+        disk.write_buffer.drop_committed_batch()
         return self
 
     def tick_past_election(self) -> BareMember:

@@ -115,7 +115,7 @@ class StartupTests(PowerLossCase):
             with start() as disk:
                 if is_finished:
                     self.assertEqual([Entry(1, 1, b"")], disk.recovered.entries)
-                    self.assertEqual(b"1", disk.pending.get(META, b"written"))
+                    self.assertEqual(b"1", disk.write_buffer.get(META, b"written"))
 
         self.check(first_start, after_restart)
 
@@ -214,9 +214,9 @@ class DefragmentationTests(PowerLossCase):
 
         def after_restart(is_finished):
             with open_member_data_dir(backend, [f"--data-dir={self.data}"]) as disk:
-                self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+                self.assertEqual(RECORD, disk.write_buffer.get(KEY, record_key(2, 0)))
                 if is_finished:
-                    self.assertEqual(b"1", disk.pending.get(META, b"later"))
+                    self.assertEqual(b"1", disk.write_buffer.get(META, b"later"))
 
         self.check(defragment_and_write, after_restart)
 
@@ -293,7 +293,7 @@ class ReceivedStoreTests(PowerLossCase):
                 raise_deferred_failure(disk.wal.save_snapshot(*self.snapshot[:3], STATE._replace(commit=50)))
                 store.files.make_active()
                 store.put_in_use(disk.backend, execute)
-                disk.pending.renew()
+                disk.write_buffer.renew()
                 disk.backend.write({b"later": {b"after": b"the switch"}})
 
         def after_restart(is_finished):
@@ -307,10 +307,10 @@ class ReceivedStoreTests(PowerLossCase):
                 outcomes.add(is_new)
                 self.assertEqual({disk.consistent_index.index}, readings)
                 self.assertEqual(50 if is_new else 7, disk.consistent_index.index)
-                self.assertEqual(b"value" if is_new else None, disk.pending.get(b"later", b"key"))
-                self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+                self.assertEqual(b"value" if is_new else None, disk.write_buffer.get(b"later", b"key"))
+                self.assertEqual(RECORD, disk.write_buffer.get(KEY, record_key(2, 0)))
                 if is_finished:
-                    self.assertEqual(b"the switch", disk.pending.get(b"later", b"after"))
+                    self.assertEqual(b"the switch", disk.write_buffer.get(b"later", b"after"))
             self.assertLessEqual(len(disk.directory.store.subdirectories()), 1)
 
         outcomes = set()
@@ -363,7 +363,7 @@ class NewMemberTests(PowerLossCase):
                 repeated.append(names)
                 run()
             with open_member_data_dir(backend, flags) as disk:
-                self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+                self.assertEqual(RECORD, disk.write_buffer.get(KEY, record_key(2, 0)))
                 check_member(disk)
 
         self.check(run, after_restart)

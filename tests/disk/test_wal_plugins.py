@@ -216,7 +216,7 @@ class SQLiteTests(PluginCase):
         self.assertIn("restored snapshot", utl("snapshot", "restore", file, "--wal=nested", *flags))
         (wal / STAGING_MARKER_FILE_NAME).touch()  # as after a crash just after the commit
         with open_member_data_dir("lmdb", flags) as disk:
-            self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+            self.assertEqual(RECORD, disk.write_buffer.get(KEY, record_key(2, 0)))
         self.assertEqual(["nested"], list_wal_files(LOCAL_FILES, str(wal)))
 
     def test_automatic_restore_keeps_foreign_files_in_a_separate_wal_directory(self):

@@ -61,14 +61,14 @@ def served_state(server):
 
 def stored_state(path):
     """Return the same for a snapshot file."""
-    with open_store_read_only(path) as found, contextlib.closing(WriteBuffer(found.backend)) as pending:
-        store = Store(pending)
+    with open_store_read_only(path) as found, contextlib.closing(WriteBuffer(found.backend)) as write_buffer:
+        store = Store(write_buffer)
         run_to_completion(store.restore())
         return (
             store.revision,
             list(map(KeyValue.FromString, store.range(b"a", b"z")[0])),
-            [int.from_bytes(key) for key, _ in pending.range(LEASE, b"", None)],
-            [key.decode() for key, _ in pending.range(AUTH_USERS, b"", None)],
+            [int.from_bytes(key) for key, _ in write_buffer.range(LEASE, b"", None)],
+            [key.decode() for key, _ in write_buffer.range(AUTH_USERS, b"", None)],
         )
 
 

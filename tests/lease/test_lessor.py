@@ -38,16 +38,16 @@ class LessorCase(SynchronousTestCase):
         self.start()
 
     def start(self) -> None:
-        self.pending = WriteBuffer(self.backend)
-        self.lessor = ILessor(Lessor(self.pending, TTL_MIN, self.checkpoint_seconds))
+        self.write_buffer = WriteBuffer(self.backend)
+        self.lessor = ILessor(Lessor(self.write_buffer, TTL_MIN, self.checkpoint_seconds))
         self.lessor.restore()
 
     def restart(self) -> None:
         """Replace the lessor with one restored from what it has written."""
-        batch = self.pending.seal()
+        batch = self.write_buffer.seal()
         if batch is not None:
             self.backend.write(batch)
-        self.pending.close()
+        self.write_buffer.close()
         self.start()
 
     def promote(self, now: float) -> None:
@@ -97,19 +97,19 @@ class ReplicatedTests(LessorCase):
             self.lessor.revoke(lease_id)
         self.restart()
         self.assertEqual(0, len(self.lessor))
-        self.assertEqual([], list(self.pending.range(LEASE, b"", None)))
+        self.assertEqual([], list(self.write_buffer.range(LEASE, b"", None)))
 
     def test_lease_record_is_stored_in_etcd_format(self) -> None:
         self.lessor.grant(-2, 60)
         self.lessor.checkpoint(-2, 41)
         self.lessor.checkpoint(3, 1)  # unknown lease
-        [(key, value)] = self.pending.range(LEASE, b"", None)
+        [(key, value)] = self.write_buffer.range(LEASE, b"", None)
         self.assertEqual(b"\xff" * 7 + b"\xfe", key)
         self.assertEqual(Lease(ID=-2, TTL=60, RemainingTTL=41), Lease.FromString(value))
 
     def test_restart_restores_leases_and_applies_the_minimum_ttl(self) -> None:
         self.lessor.grant(1, 60)
-        self.pending.put(LEASE, bytes(7) + b"\x02", Lease(ID=2, TTL=1).SerializeToString())
+        self.write_buffer.put(LEASE, bytes(7) + b"\x02", Lease(ID=2, TTL=1).SerializeToString())
         self.restart()
         self.promote(0.0)
         self.assertEqual((61.0, 60), self.lessor.time_to_live(1, 0.0))
@@ -117,9 +117,9 @@ class ReplicatedTests(LessorCase):
 
     def test_corrupt_lease_record_fails_restore(self) -> None:
         for value in (b"\xff", Lease(ID=3, TTL=5).SerializeToString()):
-            self.pending.put(LEASE, bytes(7) + b"\x02", value)
+            self.write_buffer.put(LEASE, bytes(7) + b"\x02", value)
             self.assertRaises(BackendError, self.restart)
-            self.pending.close()
+            self.write_buffer.close()
 
 
 class KeysTests(LessorCase):
@@ -335,7 +335,7 @@ class CheckpointTests(LessorCase):
         return dict(found)
 
     def test_no_checkpoints_are_made_when_disabled(self) -> None:
-        lessor = Lessor(self.pending, TTL_MIN)
+        lessor = Lessor(self.write_buffer, TTL_MIN)
         run_to_completion(lessor.promote(0.0, EXTENSION_SECONDS))
         lessor.grant(1, 1000)
         lessor.count_granted(0.0)

@@ -43,18 +43,18 @@ class LessorMachine(RuleBasedStateMachine):
         self.start()
 
     def start(self) -> None:
-        self.pending = WriteBuffer(self.backend)
-        self.lessor = Lessor(self.pending, TTL_MIN, CHECKPOINT)
+        self.write_buffer = WriteBuffer(self.backend)
+        self.lessor = Lessor(self.write_buffer, TTL_MIN, CHECKPOINT)
         self.lessor.restore()
         for key, lease_id in self.lease_of.items():
             assert self.lessor.attach(key, lease_id)
 
     @rule()
     def restart(self) -> None:
-        batch = self.pending.seal()
+        batch = self.write_buffer.seal()
         if batch is not None:
             self.backend.write(batch)
-        self.pending.close()
+        self.write_buffer.close()
         self.expiry = None
         self.in_flight_checkpoints.clear()
         self.start()

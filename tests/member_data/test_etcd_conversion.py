@@ -169,7 +169,7 @@ class ConversionCase(SynchronousTestCase):
             self.assertEqual(position, (disk.consistent_index.index, disk.consistent_index.term))
             self.assertEqual(ConfState(voters), disk.consistent_index.conf_state)
             self.assertEqual(PEERS[: len(voters)], disk.cluster.members)
-            self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+            self.assertEqual(RECORD, disk.write_buffer.get(KEY, record_key(2, 0)))
         self.assertEqual(backend == "lmdb", is_lmdb_file(str(self.db)))
 
     def content(self):
@@ -452,7 +452,7 @@ class StoreFileTests(ConversionCase):
         self.assert_refused("is missing or overwritten", partial(self.restore, copy))
         self.restore(shutil.copy(self.db, copy))
         with members.open_member_data_dir("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
-            self.assertEqual((2, b"1"), (disk.store.revision, disk.pending.get(META, b"later")))
+            self.assertEqual((2, b"1"), (disk.store.revision, disk.write_buffer.get(META, b"later")))
 
     @skipIf(not berkeleydb.db, "needs berkeleydb")
     def test_snap_db_file_exists_only_while_the_backend_is_lmdb(self):

@@ -30,20 +30,20 @@ class Stack:
 
     def start(self) -> None:
         self.sealed = None
-        self.pending = WriteBuffer(self.backend)
-        self.store = Store(self.pending, self.compaction_batch)
+        self.write_buffer = WriteBuffer(self.backend)
+        self.store = Store(self.write_buffer, self.compaction_batch)
         self.restored = run_to_completion(self.store.restore())  # the lease of each key that has one
 
     # What the committer does.
 
     def seal(self) -> None:
         if self.sealed is None:
-            self.sealed = self.pending.seal()
+            self.sealed = self.write_buffer.seal()
 
     def commit(self) -> None:
         if self.sealed is not None:
             self.backend.write(self.sealed)
-            self.pending.drop_committed_batch()
+            self.write_buffer.drop_committed_batch()
             self.sealed = None
 
     def flush(self) -> None:
@@ -53,7 +53,7 @@ class Stack:
 
     def crash(self) -> None:
         """Drop everything that the backend has not committed, and start again."""
-        self.pending.close()
+        self.write_buffer.close()
         self.start()
 
     def restart(self) -> None:
@@ -65,7 +65,7 @@ class Stack:
 
     def stored(self) -> dict[bytes, bytes]:
         """Return every record in the write buffer and the backend, by record key."""
-        return dict(self.pending.range(KEY, b"", None))
+        return dict(self.write_buffer.range(KEY, b"", None))
 
     def compact(self, revision: int) -> None:
         run(self.store.compact(revision))

@@ -142,15 +142,15 @@ class SliceTests(CompactionCase):
         self.assertEqual(latest, self.stack.store.unfinished_compaction)
         sizes = [len(self.revisions())]
         for _ in work:
-            self.assertIsNone(self.stack.pending.get(META, FINISHED_COMPACTION_KEY))
+            self.assertIsNone(self.stack.write_buffer.get(META, FINISHED_COMPACTION_KEY))
             sizes.append(len(self.revisions()))
         removed_counts = [before - after for before, after in itertools.pairwise(sizes)]
         self.assertTrue(all(0 <= count <= RECORDS_PER_SLICE for count in removed_counts), removed_counts)
         self.assertEqual(len(FILLED_KEYS), sizes[-1], "only the latest record of each key remains")
         self.assertIsNone(self.stack.store.unfinished_compaction)
         self.assertEqual(
-            self.stack.pending.get(META, SCHEDULED_COMPACTION_KEY),
-            self.stack.pending.get(META, FINISHED_COMPACTION_KEY),
+            self.stack.write_buffer.get(META, SCHEDULED_COMPACTION_KEY),
+            self.stack.write_buffer.get(META, FINISHED_COMPACTION_KEY),
         )
 
     def test_overlapping_compactions_both_complete(self) -> None:
@@ -279,7 +279,7 @@ class RestartTests(CompactionCase):
         self.stack.store.put(b"a", b"")
         self.stack.delete(b"a")
         self.stack.store.compact(3)
-        self.stack.pending.remove_records(list(self.stack.stored()))
+        self.stack.write_buffer.remove_records(list(self.stack.stored()))
         self.stack.restart()
         self.assertEqual((3, 3), (self.stack.store.revision, self.stack.store.compact_revision))
         self.assertEqual(3, self.stack.store.unfinished_compaction)
@@ -301,11 +301,11 @@ class BackpressureTests(CompactionCase):
         self.patch(write_buffer, "BUFFERED_RECORD_REMOVALS_MAX", 3)
         self.fill()
         stack = self.stack
-        batch = stack.pending.seal()
+        batch = stack.write_buffer.seal()
         work = stack.store.compact(16)
         self.assertEqual(50, len(list(itertools.islice(work, 50))))
         self.assertLess(stack.store.compacted, 10)
         stack.backend.write(batch)
-        stack.pending.drop_committed_batch()
+        stack.write_buffer.drop_committed_batch()
         run(work)
         self.assertEqual(10, stack.store.compacted)

@@ -87,7 +87,7 @@ class BulkWriteTests(LargeRevisionCase):
             self.stack.settle()
             single.settle()
         self.assertEqual(single.stored(), self.stack.stored())
-        self.assertEqual(single.pending.written_bytes, self.stack.pending.written_bytes)
+        self.assertEqual(single.write_buffer.written_bytes, self.stack.write_buffer.written_bytes)
         self.assertEqual(receiver.events(single_watch), self.receiver.events(watch))
         self.assertEqual(len(self.stack.stored()), len(self.keys(watch)))
 

@@ -65,7 +65,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.check_everything()
         self.stack.crash()
         self.check_everything()
-        self.stack.pending.close()
+        self.stack.write_buffer.close()
         self.stack.backend.close()
 
     # Writing.
@@ -286,7 +286,7 @@ class LMDBMachine(StoreMachine):
     def reopen(self) -> None:
         """Simulate a process exit by closing and reopening the backend."""
         self.abandon_hash()
-        self.stack.pending.close()
+        self.stack.write_buffer.close()
         self.stack.backend.close()
         self.stack.backend = LMDBBackend(self.directory)
         self.stack.start()

@@ -210,10 +210,10 @@ class ScanTests(SynchronousTestCase):
         stack = Stack()
         transaction = stack.store.write()
         transaction.put(b"a", b"1", 0)
-        self.assertFalse(stack.pending.is_sealable)
-        self.assertRaises(AssertionError, stack.pending.seal)
+        self.assertFalse(stack.write_buffer.is_sealable)
+        self.assertRaises(AssertionError, stack.write_buffer.seal)
         transaction.end()
-        self.assertTrue(stack.pending.is_sealable)
+        self.assertTrue(stack.write_buffer.is_sealable)
 
 
 class WorkTests(SynchronousTestCase):

@@ -15,14 +15,14 @@ from twistedetcd.util.work import run_to_completion
 class RecordSizeTests(SynchronousTestCase):
     def setUp(self):
         self.backend = MemoryBackend()
-        self.pending = WriteBuffer(self.backend)
-        self.store = Store(self.pending)
+        self.write_buffer = WriteBuffer(self.backend)
+        self.store = Store(self.write_buffer)
 
     def stored_bytes(self):
-        if batch := self.pending.seal():
+        if batch := self.write_buffer.seal():
             self.backend.write(batch)
-            self.pending.drop_committed_batch()
-        return sum(len(key) + len(record) for key, record in self.pending.range(KEY, b"", None))
+            self.write_buffer.drop_committed_batch()
+        return sum(len(key) + len(record) for key, record in self.write_buffer.range(KEY, b"", None))
 
     def change_keys(self, random, count):
         for _ in range(count):

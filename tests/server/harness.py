@@ -316,7 +316,7 @@ class MemberHarness:
         self.member = member = assembly.member
         self.disk, self.turn = assembly.disk, assembly.turn
         self.snapshotter, self.lessor = self.disk.snapshots, self.disk.lessor
-        self.pending, self.store, self.watches = member.pending, member.store, member.watches
+        self.write_buffer, self.store, self.watches = member.write_buffer, member.store, member.watches
         self.auth, self.alarms, self.consistent_index = member.auth, member.alarms, self.disk.consistent_index
         self.committer, self.snapshots, self.snapshot_transfer = (
             member.committer,

@@ -334,7 +334,7 @@ class LimitTests(SynchronousTestCase):
         self.running.put(b"a")
         self.running.end_turn()
         self.running.pump(0.2)
-        self.running.pending.operations = 100_000
+        self.running.write_buffer.operations = 100_000
         put, read = self.running.put(b"k"), self.running.get(b"k")
         self.running.clock.advance(0.1)
         self.assertEqual([False, True], self.running.done(put, read))
@@ -380,7 +380,7 @@ class StartTests(SynchronousTestCase):
         apply = restarted.member.apply_loop._applier.apply
 
         def apply_and_fill_batch(request: Any, entry: Any) -> Any:
-            restarted.pending.operations += 100_000
+            restarted.write_buffer.operations += 100_000
             return apply(request, entry)
 
         restarted.member.apply_loop._applier.apply = apply_and_fill_batch

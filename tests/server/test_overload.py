@@ -19,7 +19,7 @@ class OverloadTests(SynchronousTestCase):
         running.propose(kinds.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=60))
         running.end_turn()
         self.patch(intake, "QUEUED_PROPOSALS_MAX", 2)
-        self.patch(type(running.pending), "is_full", True)
+        self.patch(type(running.write_buffer), "is_full", True)
         self.waiting = [running.put(b"b"), running.put(b"c")]
 
     def test_refusals_are_counted_and_logged_once_per_interval(self):
@@ -44,7 +44,7 @@ class OverloadTests(SynchronousTestCase):
         self.patch(intake, "QUEUED_PROPOSALS_MAX", 5000)
         running.member.writes.window.bytes_max = 1000
         self.patch(window, "WAITING_BYTES_MAX", 1000)
-        self.patch(type(running.pending), "is_full", False)
+        self.patch(type(running.write_buffer), "is_full", False)
         running.wal.holding = True
         running.end_turn()
         running.put(b"k" * 1000)

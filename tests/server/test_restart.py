@@ -138,7 +138,7 @@ class CrashTests(SynchronousTestCase):
             before.put(b"k")
             before.end_turn()
             self.successResultOf(before.member.stop())
-            self.assertEqual(before.member.applied_index, ConsistentIndex(before.pending).index, name)
+            self.assertEqual(before.member.applied_index, ConsistentIndex(before.write_buffer).index, name)
             after = MemberHarness(HeldWAL.of(before.wal), RecordingBackend(before.backend.batches)).start()
             self.assertEqual(before.hash(), after.hash(), name)
 
@@ -162,7 +162,7 @@ class WALMatchesBackendTests(SynchronousTestCase):
     def test_wal_must_cover_the_backends_applied_index(self) -> None:
         running = MemberHarness().start()
         self.successResultOf(running.member.stop())
-        mark = ConsistentIndex(running.pending)
+        mark = ConsistentIndex(running.write_buffer)
         self.assertGreater(mark.index, 2)
         check_wal_covers_backend(mark, 0, running.wal.entries)
         check_wal_covers_backend(mark, mark.index, [Entry(1, mark.index + 1)])
@@ -207,7 +207,7 @@ class StopTests(SynchronousTestCase):
         self.failureResultOf(hashing, StoppedError)
         running.clock.advance(0)  # the turn that was begun
         self.assertEqual([], running.clock.getDelayedCalls())
-        self.assertEqual(0, running.pending.operations)
+        self.assertEqual(0, running.write_buffer.operations)
         again = MemberHarness(HeldWAL.of(running.wal), RecordingBackend(running.backend.batches))
         self.assertEqual(1, again.store.range(b"late", None)[1])
         self.assertEqual(0, again.store.range(b"never", None)[1])
@@ -252,7 +252,7 @@ class CompactionTests(SynchronousTestCase):
         self.assertEqual(15, after.store.compact_revision)
         after.pump(0.5)
         self.assertIsNone(after.store.unfinished_compaction)
-        self.assertEqual(21 - 15 + 1, len(list(after.pending.range(b"key", b"", None))))
+        self.assertEqual(21 - 15 + 1, len(list(after.write_buffer.range(b"key", b"", None))))
 
     def test_compaction_of_a_compacted_or_future_revision_is_rejected(self) -> None:
         running = MemberHarness().start()

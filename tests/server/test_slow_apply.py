@@ -45,7 +45,7 @@ class SlowApplyCase(SynchronousTestCase):
             self.running.propose(kinds.TXN, TxnRequest(success=[RequestOp(request_put=put) for put in puts]))
         self.running.end_turn()
         self.running.pump(0.3)
-        self.assertEqual(0, self.running.pending.operations)
+        self.assertEqual(0, self.running.write_buffer.operations)
         self.store = self.running.store
         self.before = self.store.revision
 
@@ -54,7 +54,7 @@ class SlowApplyCase(SynchronousTestCase):
         deleting = self.running.propose(kinds.DELETE_RANGE, DELETE_ALL)
         self.running.one_turn()
         self.running.one_turn()
-        self.assertFalse(self.running.pending.is_sealable)
+        self.assertFalse(self.running.write_buffer.is_sealable)
         return deleting
 
     def end_turns(self) -> None:
@@ -79,7 +79,7 @@ class DeleteTests(SlowApplyCase):
         operations = []
         while deleting.outcome is None:
             self.running.one_turn()
-            operations.append(self.running.pending.operations)
+            operations.append(self.running.write_buffer.operations)
         steps = [after - before for before, after in zip([0, *operations], operations, strict=False)]
         self.assertEqual([SLICE_KEYS] * SLICES, [step for step in steps if step])
         assert isinstance(deleting.outcome, bytes)
@@ -126,7 +126,7 @@ class DeleteTests(SlowApplyCase):
         self.running.committer.commit_if_batch_full()
         self.assertEqual(batches, len(self.running.backend.batches))  # type: ignore[attr-defined]
         self.running.pump(0.3)
-        self.assertEqual(0, self.running.pending.operations)
+        self.assertEqual(0, self.running.write_buffer.operations)
         self.assertEqual(batches + 1, len(self.running.backend.batches))  # type: ignore[attr-defined]
 
     def test_entry_interrupted_by_stop_is_applied_in_full_after_restart(self) -> None:
@@ -134,7 +134,7 @@ class DeleteTests(SlowApplyCase):
         self.successResultOf(self.running.member.stop())
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: server stopped"), deleting.outcome)
         self.assertEqual([], self.running.clock.getDelayedCalls())
-        self.running.pending.close()
+        self.running.write_buffer.close()
         again = self.restarted(self.running)
         self.assertEqual((self.before + 1, 0), (again.store.revision, again.store.count(b"k", b"l")))
 
@@ -152,7 +152,7 @@ class DeleteTests(SlowApplyCase):
         while running.writer.held:
             running.writer.release()
         self.successResultOf(stops[0])
-        running.pending.close()
+        running.write_buffer.close()
         again = self.restarted(running)
         self.assertEqual((self.before + 3, 0), (again.store.revision, again.store.count(b"k", b"l")))
 

@@ -47,7 +47,7 @@ class DefragmentationTests(ServiceCase):
         yield propose(etcd, "compaction", CompactionRequest(revision=200))
         yield etcd.member.compactions.when_idle()
         yield etcd.member.wait_for_backend_commit()
-        before = etcd.member.pending.size_bytes()
+        before = etcd.member.write_buffer.size_bytes()
         for _ in range(2):
             defragmenting = etcd.member.defragmentation.run()
             both = etcd.member.defragmentation.run()
@@ -55,7 +55,7 @@ class DefragmentationTests(ServiceCase):
                 yield put(etcd, b"during", b"%d" % number * 1000)
             yield defragmenting
             yield both
-            self.assertLess(etcd.member.pending.size_bytes(), before // 4)
+            self.assertLess(etcd.member.write_buffer.size_bytes(), before // 4)
             yield put(etcd, b"after")
             hashed = yield etcd.member.store_hasher.hash(0)
             yield etcd.stopService()
@@ -73,7 +73,7 @@ class DefragmentationTests(ServiceCase):
             yield put(etcd, b"k", b"v" * 50_000)
         yield propose(etcd, "compaction", CompactionRequest(revision=60))
         yield etcd.member.defragmentation.run()
-        self.assertLess(etcd.member.pending.size_bytes(), 1_000_000)
+        self.assertLess(etcd.member.write_buffer.size_bytes(), 1_000_000)
 
     @inlineCallbacks
     def test_limited_address_space_lowers_the_quota_and_allows_defragmentation(self) -> Any:

@@ -40,7 +40,7 @@ class StorageTests(ServiceCase):
         for lease_id in (-7, 8):
             yield propose(etcd, "lease_grant", LeaseGrantRequest(ID=lease_id, TTL=60))
             yield propose(etcd, "put", PutRequest(key=b"k%d" % lease_id, lease=lease_id))
-        etcd.member.pending.delete(LEASE, (8).to_bytes(8, "big"))  # no log entry can do this
+        etcd.member.write_buffer.delete(LEASE, (8).to_bytes(8, "big"))  # no log entry can do this
         yield etcd.stopService()
         with captured_logs() as logs:
             etcd.startService()

@@ -197,11 +197,11 @@ class MembershipScenario(ClusterScenario):
         self.run_for(0.5)
         assembly = self.assembly(machine)
         configuration = assembly.member.node.raft.status().configuration
-        pending = WriteBuffer(assembly.disk.backend)
-        stored = Cluster(pending)
+        write_buffer = WriteBuffer(assembly.disk.backend)
+        stored = Cluster(write_buffer)
         stored.restore()
-        _, _, marked = read_consistent_index(pending.get)
-        pending.close()
+        _, _, marked = read_consistent_index(write_buffer.get)
+        write_buffer.close()
         return [
             *((sorted(one.voters), sorted(one.learners)) for one in (configuration, marked)),
             *(_roles(cluster.members) for cluster in (assembly.member.cluster, stored)),

@@ -320,6 +320,7 @@ MEMBER_RENAMES_BY_MODULE = {
     },
     "protocols.port": {"ClientPortFactory": {"undecided": "sniffing_connections"}},
     "protocols.tls.contexts": {"ClientTLS": {"files": "context_cache"}},
+    "server.member": {"EtcdServer": {"pending": "write_buffer"}},  # Interceptor factories receive the member.
     "testing.network": {
         "SimulatedNetwork": {
             "carry": "send_bypassing_holds",

@@ -57,23 +57,25 @@ class ReplicatedState:
 
 
 def load_state(
-    pending: WriteBuffer, settings: StateSettings, observe: RecordObserver = iter
+    write_buffer: WriteBuffer, settings: StateSettings, observe: RecordObserver = iter
 ) -> Work[ReplicatedState]:
     """Load the replicated state of a backend, in slices; raise `BackendError` if it is damaged."""
-    lessor = Lessor(pending, settings.lease_ttl_min_seconds, settings.lease_checkpoint_seconds)
+    lessor = Lessor(write_buffer, settings.lease_ttl_min_seconds, settings.lease_checkpoint_seconds)
     lessor.restore()
-    store, missing_lease_ids = Store(pending, settings.compaction_batch), []
+    store, missing_lease_ids = Store(write_buffer, settings.compaction_batch), []
     lease_of = yield from store.restore(observe)
     for count, (key, lease_id) in enumerate(lease_of.items(), 1):
         if not lessor.attach(key, lease_id):
             missing_lease_ids.append(lease_id)
         if count % SLICE_KEYS == 0:
             yield
-    cluster, auth, alarms = Cluster(pending, settings.learners_max), AuthStore(pending), Alarms(pending)
+    cluster = Cluster(write_buffer, settings.learners_max)
+    auth = AuthStore(write_buffer)
+    alarms = Alarms(write_buffer)
     cluster.restore()
     auth.restore()
     alarms.restore()
-    return ReplicatedState(pending, store, lessor, cluster, auth, alarms, missing_lease_ids)
+    return ReplicatedState(write_buffer, store, lessor, cluster, auth, alarms, missing_lease_ids)
 
 
 def build_applier_chain(

@@ -245,11 +245,11 @@ class MemberDisk:
         # Last, because a forced repair is safe only once the other members' removal is durable.
         if records := repair_raft_configuration(config, wal, self.cluster, mark):
             for key, value in records.items():
-                self.pending.put(META, key, value)
-            batch = self.pending.seal()
+                self.write_buffer.put(META, key, value)
+            batch = self.write_buffer.seal()
             assert batch is not None, "the open batch has operations"
             self.backend.write(batch)
-            self.pending.drop_committed_batch()
+            self.write_buffer.drop_committed_batch()
             mark.read()
 
     def _open_wal_and_backend(self, open_backend: Callable[[str], IBackend]) -> None:
@@ -397,9 +397,9 @@ class MemberDisk:
         if self.snapshot.index > self._applied_index:
             self._switch_to_received_store()
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
-        self.pending = pending = WriteBuffer(backend)
-        self._cleanup_callbacks.append(pending.close)
-        self.consistent_index = ConsistentIndex(pending)
+        self.write_buffer = write_buffer = WriteBuffer(backend)
+        self._cleanup_callbacks.append(write_buffer.close)
+        self.consistent_index = ConsistentIndex(write_buffer)
         try:
             self.state = state = self._load_verified_state()
             self.store, self.lessor, self.cluster = state.store, state.lessor, state.cluster
@@ -408,7 +408,7 @@ class MemberDisk:
                 check_version_not_older(NEWEST_SERVER_VERSION, Version.parse(self.cluster.version))
         except (ValueError, DecodeError) as error:
             # Records that have passed their checksum are as they were written, perhaps by a newer release.
-            kind = MemberError if pending.get(META, RECORD_CHECKSUM) else DataDamagedError
+            kind = MemberError if write_buffer.get(META, RECORD_CHECKSUM) else DataDamagedError
             raise kind(
                 f"the backend in {self._snap_dir} is damaged: {error}; "
                 "replace this member or restore a backup"
@@ -436,7 +436,7 @@ class MemberDisk:
         verify = partial(self.backend.verify, excuses_compaction=excuses_compaction)
         try:
             state = run_to_completion(
-                load_state(self.pending, self._state_settings, revisions.add_revisions_reading_ahead)
+                load_state(self.write_buffer, self._state_settings, revisions.add_revisions_reading_ahead)
             )
         except Exception:
             verify()  # Damage can cause any error, and must be reported as damage.
@@ -452,12 +452,12 @@ class MemberDisk:
             BackendError: The backend is corrupt.
             MemberError: The snapshot's raft configuration does not match its membership.
         """
-        pending = WriteBuffer(backend)
+        write_buffer = WriteBuffer(backend)
         try:
-            check_received_store(pending)
-            loaded = yield from load_state(pending, self._state_settings)
+            check_received_store(write_buffer)
+            loaded = yield from load_state(write_buffer, self._state_settings)
         except BaseException:
-            pending.close()
+            write_buffer.close()
             raise
 
         def activate() -> tuple[int, int]:
@@ -465,7 +465,7 @@ class MemberDisk:
             self.consistent_index.read()
             return self.consistent_index.index, self.consistent_index.term
 
-        return LoadedState(activate, pending.close)
+        return LoadedState(activate, write_buffer.close)
 
     @property
     def _state_settings(self) -> StateSettings:

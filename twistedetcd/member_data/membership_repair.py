@@ -111,11 +111,11 @@ def build_received_database_repairs(
     return {}  # The file was set aside as corrupt; `repair_raft_configuration` examines the result.
 
 
-def check_received_store(pending: WriteBuffer) -> None:
+def check_received_store(write_buffer: WriteBuffer) -> None:
     """Raise `MemberError` unless the raft configuration in a leader's store matches its membership."""
-    cluster = Cluster(pending)
+    cluster = Cluster(write_buffer)
     cluster.restore()
-    index, _, configuration = read_consistent_index(pending.get)
+    index, _, configuration = read_consistent_index(write_buffer.get)
     if not conf_state_matches_membership(configuration, cluster):
         raise MemberError(
             f"the leader's snapshot at index {index} is inconsistent: "

@@ -97,7 +97,7 @@ def _crc_of_records(
     return crc
 
 
-def hash_non_key_buckets(pending: WriteBuffer, crc: int) -> Work[int]:
+def hash_non_key_buckets(write_buffer: WriteBuffer, crc: int) -> Work[int]:
     """
     Extend the key-value hash with leases, members, cluster version, downgrade state, alarms, users and roles.
 
@@ -109,7 +109,7 @@ def hash_non_key_buckets(pending: WriteBuffer, crc: int) -> Work[int]:
             crc = crc32c(bucket, crc)
             start: bytes | None = b""
             while start is not None:
-                pairs = list(islice(pending.range(bucket, start, None), SLICE_KEYS))
+                pairs = list(islice(write_buffer.range(bucket, start, None), SLICE_KEYS))
                 for key, value in pairs:
                     if key != AUTH_REVISION or value != FIRST_AUTH_REVISION:
                         crc = crc32c(value, crc32c(key, crc))

@@ -36,10 +36,10 @@ class StoreInspection:
     Keys outside ``readable`` affect neither the entries nor the counts of a result.
     """
 
-    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer, readable: Intervals) -> None:
+    def __init__(self, store: Store, index: KeyIndex, write_buffer: WriteBuffer, readable: Intervals) -> None:
         self._store = store
         self._key_index = index
-        self._write_buffer = pending
+        self._write_buffer = write_buffer
         self._readable_ranges = readable
         self._work_slice_budget = SliceBudget()
 

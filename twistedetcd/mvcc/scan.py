@@ -19,11 +19,11 @@ in keys (which also reflects keys absent at the revision and large records).
 
 
 def read_records(
-    pending: WriteBuffer, chunks: Iterator[ScanChunk], keys_only: bool, cache: bool
+    write_buffer: WriteBuffer, chunks: Iterator[ScanChunk], keys_only: bool, cache: bool
 ) -> Iterator[ScanChunk]:
     """Replace the record keys in the chunks of a scan with their records."""
     for record_keys, found, cost in chunks:
-        for records in pending.records_in_chunks(record_keys, keys_only, cache):
+        for records in write_buffer.records_in_chunks(record_keys, keys_only, cache):
             yield records, found, cost
             found, cost = 0, SLICE_KEYS  # large records: each piece costs as much as a slice
 
@@ -110,11 +110,11 @@ def scan_descending(
 
 
 def by_creation(
-    index: KeyIndex, pending: WriteBuffer, key: bytes, end: bytes, last: bool, created_max: int
+    index: KeyIndex, write_buffer: WriteBuffer, key: bytes, end: bytes, last: bool, created_max: int
 ) -> tuple[bytes | None, int, int] | None:
     """Find the first or last created key in a range of the current index; see `ITransaction.by_creation`."""
     keys = index.count(key, end)
     if keys > CREATION_ORDER_SCAN_KEYS_MAX:
         return None
     record_key, candidates = index.by_creation(key, end, last, created_max)
-    return None if record_key is None else pending.record(record_key), candidates, keys
+    return None if record_key is None else write_buffer.record(record_key), candidates, keys

@@ -72,10 +72,11 @@ class _Sampler:
     would all contribute the same version.
     """
 
-    def __init__(self, pending: WriteBuffer) -> None:
-        self._write_buffer = pending
-        largest_bytes = max(1, pending.record_size_upper_bound)
-        self._initial_stride = max(1, pending.size_in_use_bytes() // SAMPLES_PER_STORE_MIN // largest_bytes)
+    def __init__(self, write_buffer: WriteBuffer) -> None:
+        self._write_buffer = write_buffer
+        largest_bytes = max(1, write_buffer.record_size_upper_bound)
+        used_bytes = write_buffer.size_in_use_bytes()
+        self._initial_stride = max(1, used_bytes // SAMPLES_PER_STORE_MIN // largest_bytes)
         self._stride = self._sample_count = self._records_left_in_stride = 0
         self.budget = SliceBudget()
 
@@ -95,15 +96,15 @@ class _Sampler:
         return size * self._stride
 
 
-def measure_records(index: KeyIndex, pending: WriteBuffer, compact_revision: int) -> Work[RecordSizes]:
+def measure_records(index: KeyIndex, write_buffer: WriteBuffer, compact_revision: int) -> Work[RecordSizes]:
     """Estimate the sizes, in slices between which the store may be written and compacted."""
-    live_bytes, sampler = 0, _Sampler(pending)
+    live_bytes, sampler = 0, _Sampler(write_buffer)
     for record_key in index.sample_live(sampler.next_gap):
         if record_key is not None:
             live_bytes += sampler.weigh(record_key)
         if record_key is None or sampler.budget.exhausted():
             yield
-    samples, sampler = [], _Sampler(pending)
+    samples, sampler = [], _Sampler(write_buffer)
     kept_tombstone_bytes = 0
     for sample in index.sample_history(sampler.next_gap):
         if sample is not None:

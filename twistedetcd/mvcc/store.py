@@ -55,8 +55,8 @@ class Store:
         compacted: The number of records deleted by compaction.
     """
 
-    def __init__(self, pending: WriteBuffer, compaction_batch: int = COMPACTION_BATCH_SIZE) -> None:
-        self._write_buffer = pending
+    def __init__(self, write_buffer: WriteBuffer, compaction_batch: int = COMPACTION_BATCH_SIZE) -> None:
+        self._write_buffer = write_buffer
         self._compaction_batch_size = compaction_batch
         self._index = KeyIndex()
         # The compact revision at which each open view and running hash began.

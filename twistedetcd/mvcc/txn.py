@@ -30,10 +30,10 @@ class ReadTransaction:
 
     __slots__ = ("_index", "_store", "_write_buffer", "compact_revision", "revision")
 
-    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer) -> None:
+    def __init__(self, store: Store, index: KeyIndex, write_buffer: WriteBuffer) -> None:
         self._store = store
         self._index = index
-        self._write_buffer = pending
+        self._write_buffer = write_buffer
         self.revision: int = store.revision
         self.compact_revision: int = store.compact_revision
         store.register_reader(self.compact_revision)
@@ -107,10 +107,10 @@ class WriteTransaction:
         "changes",
     )
 
-    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer) -> None:
+    def __init__(self, store: Store, index: KeyIndex, write_buffer: WriteBuffer) -> None:
         self._store = store
         self._index = index
-        self._write_buffer = pending
+        self._write_buffer = write_buffer
         self.begin: int = store.revision
         self._mod_revision_varint = varint(self.begin + 1)
         self.changes = self._delete_count = 0

@@ -284,7 +284,7 @@ class MemberAssembly:
             cluster_id=cluster_id,
             header=Header(cluster_id, member_id),
             store=disk.store,
-            pending=disk.pending,
+            write_buffer=disk.write_buffer,
             watches=Watches(disk.store, lambda: self._log.failure("failed to deliver events to a watcher")),
             cluster=disk.cluster,
             auth=disk.state.auth,
@@ -340,7 +340,7 @@ class MemberAssembly:
         has_default_interval = "backend-batch-interval" not in config.explicit_flags
         return Committer(
             clock=self._host.clock,
-            write_buffer=disk.pending,
+            write_buffer=disk.write_buffer,
             backend=disk.backend,
             run_in_writer=self._host.run_in_backend_writer,
             write_consistent_index=lambda: disk.consistent_index.write(
@@ -424,14 +424,14 @@ class MemberAssembly:
         is_backlog_full: Callable[[], bool],
     ) -> RaftRequests:
         host, role = self._host, coordination.role
-        pending, auth = self.disk.pending, self.disk.state.auth
+        write_buffer, auth = self.disk.write_buffer, self.disk.state.auth
         deadline = BatchDeadline(host.clock.seconds, self._config.request_timeout_seconds, self.turn.wake)
         write_conditions = WriteConditions(
             auth=auth,
             space=space,
             etcd_guard=coordination.go_etcd_guard,
             is_leader_lost=coordination.leader_connection.is_lost,
-            is_overloaded=lambda: pending.is_full or is_backlog_full(),
+            is_overloaded=lambda: write_buffer.is_full or is_backlog_full(),
         )
         admission = AdmissionConditions(
             space=space,
@@ -535,7 +535,7 @@ class MemberAssembly:
             consensus.node,
             consensus.apply_loop,
             storage.committer,
-            state.pending,
+            state.write_buffer,
             storage.defragmentation,
             clustering,
         )
@@ -691,7 +691,7 @@ class MemberAssembly:
         host, disk = self._host, self.disk
         return Defragmentation(
             backend=disk.backend,
-            write_buffer=disk.pending,
+            write_buffer=disk.write_buffer,
             writers=writers,
             wait_for_compactions=compactions.when_idle,
             create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),

@@ -137,7 +137,7 @@ class CoordinationAssembly:
             host.clock.seconds,
             peers.is_connected,
             0 if config.has_explicit_catchup_entries else host.catch_up_limits.absent_member_bytes,
-            lambda: max(quota_bytes, disk.pending.size_in_use_bytes()),
+            lambda: max(quota_bytes, disk.write_buffer.size_in_use_bytes()),
         )
 
     def build_log_trimmer(self, log: CatchUpLog) -> LogTrimmer:

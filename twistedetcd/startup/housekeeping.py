@@ -63,7 +63,7 @@ class Housekeeping:
         keep_seconds = config.quota_auto_compact_seconds
         revision_of_age = self._ages.revision_of_age if keep_seconds else lambda seconds: 0
         reports = SpaceReports(
-            state.pending, storage.quota, self._clustering.peers, revision_of_age, keep_seconds
+            state.write_buffer, storage.quota, self._clustering.peers, revision_of_age, keep_seconds
         )
         conditions = NoSpaceConditions(
             will_shrink=lambda: consensus.space.is_catching_up() or state.store.is_freeing_space,
@@ -142,7 +142,7 @@ class Housekeeping:
 
 def _would_default_quota_stop_writes(config: Config, disk: MemberDisk) -> bool:
     """Return whether the store accepts writes now, and would refuse them for good under the default quota."""
-    if disk.pending.size_in_use_bytes() < DEFAULT_QUOTA_BYTES or disk.state.alarms.is_active(NOSPACE):
+    if disk.write_buffer.size_in_use_bytes() < DEFAULT_QUOTA_BYTES or disk.state.alarms.is_active(NOSPACE):
         return False
     if not config.quota_auto_compact_seconds:
         return True
@@ -156,10 +156,10 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
 
     The default quota is not enforced on a store that has outgrown it, because the first release had none.
     """
-    pending = disk.pending
+    write_buffer = disk.write_buffer
     reported_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
     bytes_max: int | None = reported_bytes if reported_bytes > 0 else None
-    size = pending.size_in_use_bytes()
+    size = write_buffer.size_in_use_bytes()
     if not config.quota_backend_bytes and _would_default_quota_stop_writes(config, disk):
         _log.warn(
             "The store has {size} bytes, more than the default quota of {quota}, which is not applied: "
@@ -174,5 +174,9 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
         reported_bytes = bytes_max = capacity * 3 // 4
         _log.warn("address space is limited; lowering the quota to {quota} bytes", quota=reported_bytes)
     return Quota(
-        bytes_max, config.max_request_bytes, pending.size_in_use_bytes, reported_bytes, lambda: pending.bytes
+        bytes_max,
+        config.max_request_bytes,
+        write_buffer.size_in_use_bytes,
+        reported_bytes,
+        lambda: write_buffer.bytes,
     )

@@ -103,7 +103,7 @@ class Monitoring:
                 BACKEND_DISK
             ),
             quota_bytes=storage.quota.bytes_max or DEFAULT_QUOTA_BYTES,
-            get_used_bytes=disk.pending.size_in_use_bytes,
+            get_used_bytes=disk.write_buffer.size_in_use_bytes,
         )
         return LongReadMonitor(host.clock, store, host.automatic_actions)
 

@@ -40,7 +40,7 @@ class ProbeCase(HTTPCase):
         def refuse(*_: object) -> Any:
             raise BackendError("cannot read db.lmdb: Input/output error")
 
-        self.patch(self.running.pending, "records", refuse)
+        self.patch(self.running.write_buffer, "records", refuse)
 
     def lines(self, response: Response) -> set[str]:
         """The lines about checks, which may come in any order."""

@@ -67,7 +67,7 @@ def changes() -> Iterable[tuple[bytes, bytes | None, int]]:
 def filled(backend: IBackend) -> Stack:
     """Return a store with history, leases, a user and a member."""
     stack = Stack(backend)
-    lessor = Lessor(stack.pending, 1, None)
+    lessor = Lessor(stack.write_buffer, 1, None)
     for lease_id in LEASES:
         lessor.grant(lease_id, 100_000)
     for number, (key, value, lease) in enumerate(changes()):
@@ -80,15 +80,15 @@ def filled(backend: IBackend) -> Stack:
         if number % 500 == 0:
             stack.flush()
     stack.compact(COMPACTED)
-    users = AuthStore(stack.pending)
+    users = AuthStore(stack.write_buffer)
     users.restore()
     users.add_user("root", hashpw(b"secret", gensalt(4)), False)
     users.grant_role("root", "root")
     users.enable()
-    cluster = Cluster(stack.pending)
+    cluster = Cluster(stack.write_buffer)
     cluster.add(Member(1, ("http://127.0.0.1:1",), name="before"))
     cluster.set_version("3.6.0")
-    ConsistentIndex(stack.pending).write(INDEX, 3, ConfState((1,)))
+    ConsistentIndex(stack.write_buffer).write(INDEX, 3, ConfState((1,)))
     stack.flush()
     return stack
 
@@ -113,7 +113,7 @@ class ExportTests(SynchronousTestCase):
         backend = factory.open(directory)
         self.addCleanup(backend.close)
         stack = filled(backend)
-        self.addCleanup(stack.pending.close)
+        self.addCleanup(stack.write_buffer.close)
         view = backend.read()
         self.addCleanup(view.close)
         db_snapshot = run_to_completion(prepare_db_snapshot(view))
@@ -211,10 +211,10 @@ class ImportTests(SynchronousTestCase):
             )
             self.assertEqual(list(found), stack.items(b"k", PREFIX_END))
             self.assertEqual({item.key: item.lease for item in found if item.lease}, stack.restored)
-            lessor = Lessor(stack.pending, 1, None)
+            lessor = Lessor(stack.write_buffer, 1, None)
             lessor.restore()
             self.assertEqual(len(LEASES), len(lessor))
-            users = AuthStore(stack.pending)
+            users = AuthStore(stack.write_buffer)
             users.restore()
             self.assertTrue(users.enabled and users.has_role("root", "root"))
             self.assertTrue(checkpw(b"secret", users.user("root").password))
@@ -234,5 +234,5 @@ class ImportTests(SynchronousTestCase):
         self.assertEqual(saved.stat().st_size, db_snapshot.size_bytes + 32)
         run_to_completion(install(backend, db_snapshot))
         stack = Stack(backend)
-        self.addCleanup(stack.pending.close)
+        self.addCleanup(stack.write_buffer.close)
         return stack

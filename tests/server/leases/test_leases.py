@@ -244,11 +244,11 @@ class ExpiryTests(LeaseCase):
     def test_lease_expires_while_the_write_buffer_is_full(self) -> None:
         self.grant(1, 5)
         self.running.pump(4.9)
-        self.patch(type(self.running.pending), "is_full", True)
+        self.patch(type(self.running.write_buffer), "is_full", True)
         write = self.running.put(b"k")
         self.running.pump(1.0)
         self.assertEqual(([], None), (self.lease_ids(), write.outcome))
-        self.patch(type(self.running.pending), "is_full", False)
+        self.patch(type(self.running.write_buffer), "is_full", False)
         self.running.pump(0.2)
         self.assertIsInstance(write.outcome, bytes)
 
@@ -370,8 +370,8 @@ class SlowApplyRenewalTests(LeaseCase):
         self.running.pump(0.5)
         outcomes = set()
         for count in range(before, len(backend.batches) + 1):
-            pending = WriteBuffer(RecordingBackend(backend.batches[:count]))
-            store, lessor = Store(pending), Lessor(pending, TTL_MIN_SECONDS)
+            write_buffer = WriteBuffer(RecordingBackend(backend.batches[:count]))
+            store, lessor = Store(write_buffer), Lessor(write_buffer, TTL_MIN_SECONDS)
             lessor.restore()
             lease_of = run_to_completion(store.restore())
             outcomes.add((1 in lessor, len(lease_of), store.count(b"k", b"l")))
@@ -417,7 +417,7 @@ class CheckpointTests(LeaseCase):
     def test_renewal_clears_its_checkpoint_while_the_write_buffer_is_full(self) -> None:
         self.grant(1, 60)
         self.running.pump(45.0)
-        self.patch(type(self.running.pending), "is_full", True)
+        self.patch(type(self.running.write_buffer), "is_full", True)
         renewal = self.renew(1)
         self.running.end_turn()
         self.assertEqual(60, renewal.outcome)
@@ -425,9 +425,9 @@ class CheckpointTests(LeaseCase):
     def test_checkpoints_continue_while_the_write_buffer_is_full(self) -> None:
         self.grant(1, 60)
         self.running.pump(9.9)
-        self.patch(type(self.running.pending), "is_full", True)
+        self.patch(type(self.running.write_buffer), "is_full", True)
         self.running.pump(13.0)
-        self.patch(type(self.running.pending), "is_full", False)
+        self.patch(type(self.running.write_buffer), "is_full", False)
         self.restart()
         left, _ = self.lessor.time_to_live(1, self.running.clock.seconds())
         self.assertLess(left, 60.0 - 20.0 + 1 + ELECTION_SECONDS)

@@ -18,12 +18,12 @@ class AutoDefragmentationTests(SynchronousTestCase):
         self.store = SimpleNamespace(compacted=0, compact_revision=compact_revision)
         self.defragmentation = Mock(running=False)
         self.defragmentation.run.side_effect = self.defragment
-        pending = Mock(
+        write_buffer = Mock(
             size_bytes=lambda: self.size, size_in_use_bytes=lambda: self.used, record_size_upper_bound=100
         )
         reports = Mock(poll=AsyncMock(return_value={}))
         context = DefragmentationContext(reports, lambda: 0.5, Mock())
-        member = Mock(store=self.store, pending=pending)
+        member = Mock(store=self.store, write_buffer=write_buffer)
         automatic = AutoDefragmentation(self.clock, threshold_percent, member, self.defragmentation, context)
         automatic.start()
         return automatic

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import MemberHarness, RecordingBackend, Writer
 from twistedetcd.errors import BackendError, StoppedError
-from twistedetcd.mvcc import write_buffer as pending_module
+from twistedetcd.mvcc import write_buffer as write_buffer_module
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.schema import CONSISTENT_INDEX, META
 from twistedetcd.server.storage import committer
@@ -23,13 +23,13 @@ class CommitterCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock, self.writer = Clock(), Writer()
         self.backend = RecordingBackend()
-        self.pending = WriteBuffer(self.backend)
+        self.write_buffer = WriteBuffer(self.backend)
         self.failures: list[Failure] = []
         self.stamps = 0
         self.activity = BackendActivity()
         self.committer = Committer(
             clock=self.clock,
-            write_buffer=self.pending,
+            write_buffer=self.write_buffer,
             backend=self.backend,
             run_in_writer=self.writer,
             write_consistent_index=self._stamp,
@@ -40,12 +40,12 @@ class CommitterCase(SynchronousTestCase):
 
     def _stamp(self) -> None:
         self.stamps += 1
-        self.pending.put(META, b"stamp", b"%d" % self.stamps)
+        self.write_buffer.put(META, b"stamp", b"%d" % self.stamps)
 
     def put(self, *keys: bytes) -> None:
         """Buffer a write for each key."""
         for key in keys:
-            self.pending.put(BUCKET, key, b"")
+            self.write_buffer.put(BUCKET, key, b"")
 
     @property
     def written(self) -> list[list[bytes]]:
@@ -78,20 +78,20 @@ class CommitterTests(CommitterCase):
         self.assertEqual([[b"a", b"b", b"c", b"d"]], self.written)
 
     def test_large_batch_marks_the_backend_busy_and_is_deallocated_in_the_writer_thread(self) -> None:
-        self.patch(pending_module, "RECORDS_PER_CHUNK_MAX", 5)
-        returned: list[list[pending_module.BucketWrites]] = []
-        committed = self.pending.drop_committed_batch
+        self.patch(write_buffer_module, "RECORDS_PER_CHUNK_MAX", 5)
+        returned: list[list[write_buffer_module.BucketWrites]] = []
+        committed = self.write_buffer.drop_committed_batch
 
-        def recording_committed() -> list[pending_module.BucketWrites]:
+        def recording_committed() -> list[write_buffer_module.BucketWrites]:
             returned.append(committed())
             return returned[-1]
 
-        self.patch(self.pending, "drop_committed_batch", recording_committed)
+        self.patch(self.write_buffer, "drop_committed_batch", recording_committed)
         self.writer.holding = True
         self.patch(committer, "LARGE_BATCH_OPERATIONS_MIN", 10)
         for count, freeing in ((4, 0), (12, 1)):
             for number in range(count):
-                self.pending.put_record(b"%017d" % number, b"record")
+                self.write_buffer.put_record(b"%017d" % number, b"record")
             self.committer.flush()
             self.assertEqual(freeing == 1, self.activity.is_busy)
             self.writer.release()

@@ -124,11 +124,11 @@ class RequestedPauseTests(HeldWriterCase):
     def test_pause_inside_a_transaction_waits_until_the_batch_can_be_sealed(self):
         self.committer.start()
         self.put(b"a")
-        self.pending.is_sealable = False
+        self.write_buffer.is_sealable = False
         paused = self.committer.flush_and_pause()
         self.assertIs(IDLE, self.committer.state)
         self.failureResultOf(self.committer.flush_and_pause(), MemberError)
-        self.pending.is_sealable = True
+        self.write_buffer.is_sealable = True
         self.clock.advance(0.1)
         self.writer.release()
         self.successResultOf(paused)
@@ -151,7 +151,7 @@ class EndingTests(HeldWriterCase):
     def test_resume_ends_the_flushes_of_writes_that_a_snapshot_has_discarded(self):
         self.successResultOf(self.committer.flush_and_pause())
         flushed = self.write_and_flush(b"discarded")
-        self.pending.replace_with(WriteBuffer(self.backend))
+        self.write_buffer.replace_with(WriteBuffer(self.backend))
         self.assertNoResult(flushed)
         self.committer.resume()
         self.successResultOf(flushed)
@@ -178,7 +178,7 @@ class RequirePausedTests(HeldWriterCase):
     def test_sealed_batch_is_refused_whatever_the_state_says(self):
         self.successResultOf(self.committer.flush_and_pause())
         self.put(b"sealed")
-        self.pending.seal()
+        self.write_buffer.seal()
         self.assertRaises(MemberError, self.committer.require_paused)
 
     def test_abort_during_the_pause_is_a_stop_and_not_a_bug(self):
@@ -246,7 +246,7 @@ class CallbackTests(HeldWriterCase):
         def fail_to_renew():
             raise BackendError("too many readers")
 
-        self.patch(self.pending, "drop_committed_batch", fail_to_renew)
+        self.patch(self.write_buffer, "drop_committed_batch", fail_to_renew)
         flushed = self.write_and_flush(b"a")
         self.writer.release()
         self.failureResultOf(flushed, StoppedError)

@@ -131,7 +131,7 @@ class SnapshotTriggerTests(SnapshotCase):
         restarted.pump(0.2)
         self.assertGreater(restarted.consistent_index.index, 5)
         self.assertEqual([], [snapshot for snapshot in wal.snapshots if snapshot.index > 1])
-        conf_state = restarted.pending.get(META, CONF_STATE)
+        conf_state = restarted.write_buffer.get(META, CONF_STATE)
         self.assertEqual(b'{"voters":[7]}', conf_state)
         wal.holding = False
         wal.release_all()
@@ -294,9 +294,9 @@ class AppliedMarkTests(SynchronousTestCase):
         """During WAL replay, raft's configuration is older than the backend's."""
         running = MemberHarness().start()
         running.pump(0.2)
-        mark = ConsistentIndex(running.pending)
+        mark = ConsistentIndex(running.write_buffer)
         self.assertGreater(mark.index, 0)
         mark.write(mark.index, 9, ConfState((1, 2, 3)))
-        self.assertEqual(0, running.pending.operations)
+        self.assertEqual(0, running.write_buffer.operations)
         mark.write(mark.index + 1, 9, ConfState((1, 2, 3)))
-        self.assertEqual(b'{"voters":[1,2,3]}', running.pending.get(META, CONF_STATE))
+        self.assertEqual(b'{"voters":[1,2,3]}', running.write_buffer.get(META, CONF_STATE))

@@ -145,7 +145,7 @@ class StorageTests(AbandonedWriteScenario):
     def test_write_that_waits_for_a_full_write_buffer_is_dropped(self):
         leader = self.leader
         leader.process.backend_thread.stall()
-        self.assembly(leader).member.pending.operations_max = 1
+        self.assembly(leader).member.write_buffer.operations_max = 1
         self.write_keys(3)
         self.abandon(leader, PUT)
         leader.process.backend_thread.resume()

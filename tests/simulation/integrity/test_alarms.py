@@ -213,7 +213,7 @@ class CorruptionScenario(AlarmScenario):
         at = record.index(b"good")
         corrupted = record[:at] + b"f" + record[at + 1 :]
         assembly.disk.backend.write({KEY: {key: corrupted}})
-        assembly.member.pending._backend_view.renew()
+        assembly.member.write_buffer._backend_view.renew()
 
 
 class PeriodicCorruptionCheckTests(CorruptionScenario):

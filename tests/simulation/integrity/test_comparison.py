@@ -240,7 +240,7 @@ class SimulatorTests(SynchronousTestCase):
 
         def keep_records(process):
             if process.machine is simulation.cluster.machines[0]:
-                process.assembly.member.pending.remove_records = lambda record_keys: None
+                process.assembly.member.write_buffer.remove_records = lambda record_keys: None
 
         simulation.world.on_assembled.append(keep_records)
         with until_detected("differs from a peer"):

@@ -31,7 +31,7 @@ class CheckScenario(WarningScenario):
         with closing(assembly.disk.backend.read()) as view:
             [(key, record)] = view.range(KEY, b"", None)
         assembly.disk.backend.target.write({KEY: {key: b"\x0e" + record[1:]}})
-        assembly.member.pending.renew()
+        assembly.member.write_buffer.renew()
         machine.expected_failure_reason = "its store was damaged"
 
     def assert_checks_continue(self):

@@ -15,7 +15,7 @@ class StallScenario(MembershipScenario):
     def stall_backend(self, machine, buffered_writes=None):
         machine.process.backend_thread.stall()
         if buffered_writes is not None:
-            self.member(machine).pending.operations_max = buffered_writes
+            self.member(machine).write_buffer.operations_max = buffered_writes
 
     def watch_requiring_leader(self, machine):
         """Open a watch; the returned list gets the error that ends it."""
@@ -54,9 +54,9 @@ class StalledBackendTests(StallScenario):
         stalled, follower = self.leader, self.followers[0]
         self.stall_backend(stalled, buffered_writes=10)
         self.write_for(2.0, follower)
-        buffered = self.member(stalled).pending.operations
+        buffered = self.member(stalled).write_buffer.operations
         self.write_for(2.0, follower)
-        self.assertEqual(buffered, self.member(stalled).pending.operations)
+        self.assertEqual(buffered, self.member(stalled).write_buffer.operations)
 
     def test_follower_with_a_full_buffer_takes_no_entries_and_catches_up_later(self):
         stalled = self.followers[0]

@@ -37,7 +37,7 @@ class QuotaScenario(AlarmScenario):
 
     def share(self, machine=None):
         member = self.member(machine)
-        return member.pending.size_in_use_bytes() / member.quota.bytes_max
+        return member.write_buffer.size_in_use_bytes() / member.quota.bytes_max
 
     def reconfigure(self, machine, **fields):
         machine.config = replace(machine.config, **fields)
@@ -238,7 +238,7 @@ class DifferentMemberTests(QuotaScenario):
         member, age_ms = self.member(), (2000).to_bytes(8, "big")
         response = self.successResultOf(member.clustering.peers.rpc.answer("space-report", age_ms))
         self.assertEqual(SPACE_REPORT_STRUCT.format, ">5q?")
-        used_bytes, revision = member.pending.size_in_use_bytes(), member.store.revision
+        used_bytes, revision = member.write_buffer.size_in_use_bytes(), member.store.revision
         self.assertEqual(
             SPACE_REPORT_STRUCT.unpack(response), (used_bytes, QUOTA_BYTES, 0, revision, revision, False)
         )

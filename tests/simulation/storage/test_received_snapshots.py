@@ -320,7 +320,7 @@ class SnapshotInstallTests(SnapshotScenario):
         self.isolate(away)
         self.assembly(self.leader).member.clustering.membership.add(["http://10.0.9.1:2380"], True)
         self.write_keys(50)
-        put = self.assembly(away).member.pending.put
+        put = self.assembly(away).member.write_buffer.put
         held: list[Deferred[None]] = []
 
         def keep(snapshot: Any) -> Deferred[None]:

@@ -43,7 +43,7 @@ class DefaultTests(SmallBatchCase):
         self.put(b"k")
         for _ in range(6):
             self.put(b"late")
-        self.assertGreater(member.pending.operations, 0)
+        self.assertGreater(member.write_buffer.operations, 0)
         return member
 
     @extended
@@ -53,7 +53,7 @@ class DefaultTests(SmallBatchCase):
     def test_batch_is_committed_when_the_writes_pause(self):
         member = self.leave_a_batch_waiting()
         self.run_for(0.21)
-        self.assertEqual(0, member.pending.operations)
+        self.assertEqual(0, member.write_buffer.operations)
 
     def test_flush_does_not_wait(self):
         flushed = self.leave_a_batch_waiting().committer.flush()
@@ -65,7 +65,7 @@ class DefaultTests(SmallBatchCase):
         self.request_and_wait(CompactionRequest(revision=member.store.revision))
         for _ in range(6):
             self.put(b"k")
-        self.assertFalse(member.pending.removes_records)
+        self.assertFalse(member.write_buffer.removes_records)
 
     def test_waiting_batch_is_not_a_stall(self):
         self.assertIsNone(self.leave_a_batch_waiting().committer.commit_pending_since)

@@ -57,7 +57,7 @@ class CommitDuringSwitchTests(SnapshotScenario):
         replace, was_committing = backend.replace, []
 
         def record_and_replace(*arguments):
-            was_committing.append(member.pending.has_sealed_batch)
+            was_committing.append(member.write_buffer.has_sealed_batch)
             replace(*arguments)
 
         self.patch(backend, "replace", record_and_replace)
@@ -87,7 +87,7 @@ class CommitDuringSwitchTests(SnapshotScenario):
         self.assertEqual([], self.leftover_snapshot_files(machine))
         self.write_keys(5)
         self.wait_for_backends()
-        self.assertEqual(0, self.assembly(machine).member.pending.operations)
+        self.assertEqual(0, self.assembly(machine).member.write_buffer.operations)
 
     def test_installation_without_a_pause_stops_the_member_and_the_next_start_finishes_it(self):
         away, errors = self.fall_behind(), []

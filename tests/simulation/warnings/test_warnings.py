@@ -195,8 +195,8 @@ class QuotaScenario(WarningScenario):
 
     def fill(self, share, key_of):
         """Put values until the store takes this share of its quota."""
-        pending, number = self.assembly(self.leader).member.pending, 0
-        while pending.size_in_use_bytes() < share * QUOTA_BYTES:
+        write_buffer, number = self.assembly(self.leader).member.write_buffer, 0
+        while write_buffer.size_in_use_bytes() < share * QUOTA_BYTES:
             number += 1
             self.request_and_wait(pb.PutRequest(key=key_of(number), value=bytes(10_000)), self.leader)
             self.run_for(0.15)

@@ -119,8 +119,8 @@ class ClusterInspectionAPI:
         member = self._member
         overview = pb.MemberOverview(
             applied_index=member.applied_index,
-            size_bytes=member.pending.size_bytes(),
-            used_bytes=member.pending.size_in_use_bytes(),
+            size_bytes=member.write_buffer.size_bytes(),
+            used_bytes=member.write_buffer.size_in_use_bytes(),
             quota_bytes=member.quota.reported_quota_bytes,
             requests=self._client_traffic.requests,
             pending_actions=member.automatic_actions.pending.values(),

@@ -47,10 +47,10 @@ def _key_metrics(member: EtcdServer) -> Iterator[Metric]:
 
 
 def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
-    pending = member.pending
-    yield gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the backend file.", pending.size_bytes())
+    write_buffer = member.write_buffer
+    yield gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the backend file.", write_buffer.size_bytes())
     yield gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes", "Backend bytes in use.", pending.size_in_use_bytes()
+        "etcd_mvcc_db_total_size_in_use_in_bytes", "Backend bytes in use.", write_buffer.size_in_use_bytes()
     )
     yield gauge("etcd_server_quota_backend_bytes", "Backend size quota.", member.quota.reported_quota_bytes)
     times = member.committer.commit_duration_histogram

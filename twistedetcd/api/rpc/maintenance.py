@@ -59,12 +59,12 @@ class Maintenance:
         raft = member.node.raft.status()
         response = rpc_pb2.StatusResponse(
             version=member.clustering.versions.server_version,
-            dbSize=member.pending.size_bytes(),
+            dbSize=member.write_buffer.size_bytes(),
             leader=raft.soft_state.lead,
             raftIndex=raft.hard_state.commit,
             raftTerm=raft.hard_state.term,
             raftAppliedIndex=member.applied_index,
-            dbSizeInUse=member.pending.size_in_use_bytes(),
+            dbSizeInUse=member.write_buffer.size_in_use_bytes(),
             storageVersion=member.cluster.storage_version,
             dbSizeQuota=member.quota.reported_quota_bytes,
             isLearner=member.is_learner,
@@ -87,7 +87,7 @@ class Maintenance:
 
     def _hash_state_in_slices(self) -> Work[list[bytes]]:
         header = self._encode_response_header()
-        hash_other_state = partial(hash_non_key_buckets, self._member.pending)
+        hash_other_state = partial(hash_non_key_buckets, self._member.write_buffer)
         crc = yield from self._member.store_hasher.hash_state_in_slices(hash_other_state)
         return [header, rpc_pb2.HashResponse(hash=crc).SerializeToString()]
 

@@ -43,7 +43,7 @@ class MonitoredComponents(NamedTuple):
     node: RaftNode
     apply_loop: ApplyLoop
     committer: Committer
-    pending: WriteBuffer
+    write_buffer: WriteBuffer
     defragmentation: Defragmentation
     clustering: Clustering
 
@@ -75,7 +75,7 @@ class StallMonitor:
 
     def __init__(self, member: MonitoredComponents, tick_seconds: float) -> None:
         self._node, self._apply_loop, self._committer = member.node, member.apply_loop, member.committer
-        self._write_buffer, self._clustering = member.pending, member.clustering
+        self._write_buffer, self._clustering = member.write_buffer, member.clustering
         self._defragmentation = member.defragmentation
         self._raft = member.node.raft
         self._tick_seconds = tick_seconds

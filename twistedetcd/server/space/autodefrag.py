@@ -56,7 +56,9 @@ class AutoDefragmentation:
         context: DefragmentationContext,
     ) -> None:
         self._clock, self._threshold_percent = clock, threshold_percent
-        self._store, self._write_buffer, self._defragmentation = member.store, member.pending, defragmentation
+        self._store = member.store
+        self._write_buffer = member.write_buffer
+        self._defragmentation = defragmentation
         self._reports, self._jitter, self._actions = context
         self._poll_timer = Timer(clock)
         self._attempt: Deferred[None] = succeed(None)
@@ -80,8 +82,9 @@ class AutoDefragmentation:
         return inf if self._may_have_older_gaps else count * self._write_buffer.record_size_upper_bound
 
     def _shrink_if_due(self) -> None:
-        now, pending, percent = self._clock.seconds(), self._write_buffer, self._threshold_percent
-        if not space_policy.has_much_free_space(pending.size_bytes(), pending.size_in_use_bytes(), percent):
+        now, write_buffer, percent = self._clock.seconds(), self._write_buffer, self._threshold_percent
+        size_bytes = write_buffer.size_bytes()
+        if not space_policy.has_much_free_space(size_bytes, write_buffer.size_in_use_bytes(), percent):
             self._well_used_at = now
             return
         if percent:

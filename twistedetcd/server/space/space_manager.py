@@ -124,7 +124,7 @@ class SpaceManager:
     def _observe_demand(self) -> Demand:
         return Demand(
             quota_bytes=self._quota.bytes_max or inf,
-            used_bytes=self._member.pending.size_in_use_bytes(),
+            used_bytes=self._member.write_buffer.size_in_use_bytes(),
             exempt_bytes=self._get_exempt_bytes(),
             waiting_bytes=0 if self._space.wait is None else self._space.wait.needed_bytes,
             index_history_bytes=self._member.store.index_history_bytes,

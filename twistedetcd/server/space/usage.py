@@ -62,7 +62,7 @@ class UsageEstimator:
 
     def __init__(self, now: Callable[[], float], state: MemberState, storage: StorageComponents) -> None:
         self._now = now
-        self._store, self._write_buffer = state.store, state.pending
+        self._store, self._write_buffer = state.store, state.write_buffer
         self._storage = storage
         self._lock = DeferredLock()
         self._latest = UNMEASURED

@@ -86,9 +86,9 @@ def _list_jobs(process: MemberProcess) -> list[str]:
     assert process.assembly is not None and process.store_monitor is not None, "the member must be running"
     member = process.assembly.member
     # The write buffer's own transaction counts as a long read until the first commit renews it.
-    long_reads = process.assembly.disk.backend.long_reads.keys() - {member.pending._backend_view}
+    long_reads = process.assembly.disk.backend.long_reads.keys() - {member.write_buffer._backend_view}
     is_running_by_job = {
-        "a commit": process.store_monitor.is_committing or member.pending.operations,
+        "a commit": process.store_monitor.is_committing or member.write_buffer.operations,
         "a compaction": member.store.unfinished_compaction is not None,
         "a defragmentation": member.defragmentation.running,
         "an installation": member.snapshot_transfer.is_installing_snapshot,

@@ -418,12 +418,12 @@ def stall_backend(nemesis: Nemesis) -> FaultCleanup:
     if process is None or process.assembly is None or (thread := process.backend_thread) is None:
         return _no_op_cleanup
     machine.note("has a stalled backend")
-    pending = process.assembly.member.pending
-    pending.operations_max = nemesis.random.choice((20, 100, BUFFERED_OPERATIONS_MAX))
+    write_buffer = process.assembly.member.write_buffer
+    write_buffer.operations_max = nemesis.random.choice((20, 100, BUFFERED_OPERATIONS_MAX))
     thread.stall()
 
     def end_fault() -> None:
-        pending.operations_max = BUFFERED_OPERATIONS_MAX
+        write_buffer.operations_max = BUFFERED_OPERATIONS_MAX
         thread.resume()
 
     return end_fault

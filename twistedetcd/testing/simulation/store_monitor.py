@@ -54,7 +54,7 @@ class StoreMonitor:
         self._has_stopped = False
         self._snapshotter_busy_until = 0.0
         self._previous_store = self._backend.target
-        intercept(member.pending, "seal", self._seal)
+        intercept(member.write_buffer, "seal", self._seal)
         intercept(member.committer, "flush", self._flush)
         intercept(member.committer, "require_paused", self._require_paused)
         intercept(self._backend, "replace", self._replace)
@@ -86,7 +86,7 @@ class StoreMonitor:
 
     def _flush(self, flush: Callable[[bool], Deferred[None]], stamp_index: bool = False) -> Deferred[None]:
         flushed = flush(stamp_index)
-        needed_count = self._sealed_count + bool(self._member.pending.operations)
+        needed_count = self._sealed_count + bool(self._member.write_buffer.operations)
         self._waiting_flush_count += 1
         return flushed.addBoth(self._on_flush_ended, needed_count, self._installation_count)
 

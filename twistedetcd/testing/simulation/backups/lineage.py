@@ -50,7 +50,7 @@ class Lineage:
 
         def record_state() -> None:
             if member.applied_index not in self._non_key_states_by_index and not member.apply_loop.is_blocked:
-                self._non_key_states_by_index[member.applied_index] = read_non_key_state(member.pending)
+                self._non_key_states_by_index[member.applied_index] = read_non_key_state(member.write_buffer)
 
         member.apply_loop.on_committed.append(record_commits)
         member.apply_loop.on_batch_applied.append(record_state)
@@ -93,9 +93,9 @@ class Lineage:
         return inf if commit is None else commit[1], end
 
 
-def read_non_key_state(pending: WriteBuffer) -> NonKeyState:
+def read_non_key_state(write_buffer: WriteBuffer) -> NonKeyState:
     """Return the records of leases, users, roles and alarms."""
-    return [list(pending.range(name, b"", None)) for name in (LEASE, AUTH_USERS, AUTH_ROLES, ALARM)]
+    return [list(write_buffer.range(name, b"", None)) for name in (LEASE, AUTH_USERS, AUTH_ROLES, ALARM)]
 
 
 def _changes_leases_or_users(entry: Entry) -> bool:

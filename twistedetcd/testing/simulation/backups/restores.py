@@ -197,10 +197,10 @@ class RestoreChecker:
             run_to_completion(install(backend, DBSnapshotReader(file)))
         replay = Replay(coverage.timeline, snapshot, plan.goal, lambda spec: ())
         replay.run(backend, lambda fraction: None)
-        with closing(WriteBuffer(backend)) as pending:
-            store = Store(pending)
+        with closing(WriteBuffer(backend)) as write_buffer:
+            store = Store(write_buffer)
             run_to_completion(store.restore())
-            records, non_key_state = store.range(b"\0", b"")[0], read_non_key_state(pending)
+            records, non_key_state = store.range(b"\0", b"")[0], read_non_key_state(write_buffer)
         lineages = [
             one
             for one in self._lineages

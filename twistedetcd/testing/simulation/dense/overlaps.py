@@ -53,7 +53,7 @@ class OverlapCounter:
         self._overlaps = overlaps
         self._on_job_began = on_job_began
         self._running_counts = Counter[Job]()
-        intercept(member.pending, "seal", self._seal)
+        intercept(member.write_buffer, "seal", self._seal)
         intercept(member.store, "resume_compaction", partial(self._observe_work, Job.COMPACTION))
         intercept(member.store, "measure_records", partial(self._observe_work, Job.MEASUREMENT))
         intercept(member.store, "hash", partial(self._observe_work, Job.HASH))

@@ -81,7 +81,7 @@ class RestartRehearser:
         self._last_responses: dict[MessageType, Message] = {}
         """The last vote that the member has granted, and its last acknowledgement of entries."""
         self._is_scheduled = False
-        intercept(member.pending, "seal", self._seal)
+        intercept(member.write_buffer, "seal", self._seal)
         member.committer.on_committed.append(self._on_committed)
         process.peer_transport.on_sent.append(self._on_sent)
         machine.files.before_operation_hooks.append(self._on_file_operation)

@@ -307,7 +307,7 @@ class YearSimulation:
             if machine.process is not None and machine.process.assembly is not None:
                 member = machine.process.assembly.member
                 sizes = {
-                    "used_bytes": member.pending.size_in_use_bytes(),
+                    "used_bytes": member.write_buffer.size_in_use_bytes(),
                     "index_history_bytes": member.store.index_history_bytes
                     - member.store.largest_deletion_bytes,
                     "reader_days": self._count_reader_days(machine.process.assembly),
