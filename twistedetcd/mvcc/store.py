@@ -43,7 +43,7 @@ A very large revision appears as one item with an empty key.  Its changes were p
 @implementer(IKV, IStoreObservatory)
 class Store:
     """
-    A multi-version key-value store on top of a `WriteBuffer` write buffer.
+    A multi-version key-value store on top of a `WriteBuffer`.
 
     A new store is empty at revision 1.  If the backend may contain data, run `restore` to completion first.
 
@@ -191,7 +191,7 @@ class Store:
         return ReadTransaction(self, self._index, self._write_buffer)
 
     def inspect(self, readable: Intervals) -> StoreInspection:
-        """Return an `StoreInspection` to query the keys in ``readable``, their changes and space usage."""
+        """Return a `StoreInspection` to query the keys in ``readable``, their changes and space usage."""
         return StoreInspection(self, self._index, self._write_buffer, readable)
 
     def measure_records(self) -> Work[RecordSizes]:

@@ -156,7 +156,7 @@ class MemberAssembly:
         self._config = config
         self._host = host
         self._applier_plugins = ApplierPlugins(config.applier)
-        self._refused_request_counts = OverloadRejections(host.clock.seconds)
+        self._overload_rejections = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
         # There are several worker threads, and `ISnapshotter` must not be called concurrently.
         self._run_snapshotter: RunInThread = partial(DeferredLock().run, host.run_in_worker)
@@ -164,7 +164,7 @@ class MemberAssembly:
             host.run_in_password_thread,
             config.bcrypt_cost,
             host.randrange,
-            lambda: self._refused_request_counts.refuse("passwords"),
+            lambda: self._overload_rejections.refuse("passwords"),
         )
         activity = BackendActivity()
         self.turn = Turn(host.clock, give_way=host.yield_cpu)
@@ -184,7 +184,7 @@ class MemberAssembly:
         earlier_entries = self._read_unarchived_entries()
         raft, self.raft_log = self.disk.raft(host.randrange, local.formed_with, log)
         log.on_loaded += [raft.resume_replication, self.turn.wake]
-        coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
+        coordination = CoordinationAssembly(config, host, self.disk, raft, self._overload_rejections)
         role = coordination.role
         slow_log = SlowRequestLog(
             config.request_timeout_seconds, config.warning_unary_request_duration_seconds
@@ -436,7 +436,7 @@ class MemberAssembly:
         admission = AdmissionConditions(
             space=space,
             auth=auth,
-            overload_rejections=self._refused_request_counts,
+            overload_rejections=self._overload_rejections,
             is_learner=lambda: role.is_learner,
         )
         writes = Writes(raft, write_conditions, deadline, slow_log)
@@ -558,7 +558,7 @@ class MemberAssembly:
             automatic_actions=actions,
             warnings=monitoring.warnings,
             free_space=monitoring.free_space,
-            overload_rejections=self._refused_request_counts,
+            overload_rejections=self._overload_rejections,
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),
             revision_sampler=sampler,

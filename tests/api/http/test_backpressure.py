@@ -12,7 +12,7 @@ from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
 from tests.tiers import extended
 from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
-from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
+from twistedetcd.api.rpc.watch import UNREAD_EVENT_BYTES_MAX
 from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.http1.lifecycle import PIPELINED_BYTES_MAX
 from twistedetcd.protocols.port import ClientPortFactory
@@ -79,7 +79,7 @@ class StreamTests(GatewayCase):
         for _ in range(40):
             self.running.put(b"a", bytes(30_000))
             self.running.end_turn()
-        self.assertLess(len(transport.value()), 2 * UNREAD_RESPONSE_BYTES_MAX)
+        self.assertLess(len(transport.value()), 2 * UNREAD_EVENT_BYTES_MAX)
         protocol.resumeProducing()
         self.running.pump(1.0)
         self.assertEqual(40, transport.value().count(b'"kv"'))

@@ -195,7 +195,7 @@ class ObserveTests(ElectionCase):
         self.assertEqual([b"a", b"b", b"c"], [value for _, value, _ in self.observed(call)])
 
     def test_stalled_observer_resumes_with_the_latest_value_after_compaction(self) -> None:
-        self.patch(observe, "UNREAD_RESPONSE_BYTES_MAX", 0)
+        self.patch(observe, "UNREAD_LEADER_BYTES_MAX", 0)
         self.grant(1)
         leader = self.elected(self.campaign(1, b"0"))
         call = self.observe()
@@ -211,7 +211,7 @@ class ObserveTests(ElectionCase):
         self.assertEqual((b"0", b"3"), (values[0], values[-1]))
 
     def test_slow_observer_misses_no_proclaimed_value(self) -> None:
-        self.patch(observe, "UNREAD_RESPONSE_BYTES_MAX", 0)
+        self.patch(observe, "UNREAD_LEADER_BYTES_MAX", 0)
         self.grant(1)
         leader = self.elected(self.campaign(1, b"0"))
         call = self.observe()

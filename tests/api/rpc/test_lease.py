@@ -244,7 +244,7 @@ class KeepAliveTests(LeaseCase):
         self.assertEqual((None, False), (call.status, call.paused))
 
     def test_unread_responses_pause_the_stream_until_the_client_reads(self) -> None:
-        self.patch(keepalive, "UNREAD_RESPONSE_BYTES_MAX", 100)
+        self.patch(keepalive, "UNREAD_RENEWAL_BYTES_MAX", 100)
         self.grant(7)
         call, receiver = self.open()
         call.window = 0

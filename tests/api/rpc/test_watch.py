@@ -453,7 +453,7 @@ class ProgressTests(WatchCase):
         self.watcher.create()
         self.watcher.received()
         self.watcher.open(100)
-        self.put(b"a", bytes(module.UNREAD_RESPONSE_BYTES_MAX + 1000))
+        self.put(b"a", bytes(module.UNREAD_EVENT_BYTES_MAX + 1000))
         self.watcher.progress()
         self.watcher.open()
         self.assertEqual([1], [len(response.events) for response in self.watcher.received()])
@@ -496,7 +496,7 @@ class MetricsTests(WatchCase):
         self.put(b"a")
         self.watcher.received()
         self.watcher.open(10)
-        self.put(b"a", bytes(module.UNREAD_RESPONSE_BYTES_MAX))
+        self.put(b"a", bytes(module.UNREAD_EVENT_BYTES_MAX))
         self.put(b"a")
         found = samples(Metrics(self.member).text())
         for name, value in (
@@ -524,7 +524,7 @@ class SlowClientTests(WatchCase):
         self.assertEqual(41, len(other.received()))
         queue = self.watcher.fake.queue
         assert queue is not None
-        self.assertLess(queue.bytes, 2 * module.UNREAD_RESPONSE_BYTES_MAX)
+        self.assertLess(queue.bytes, 2 * module.UNREAD_EVENT_BYTES_MAX)
         delivered: dict[int, list[int]] = {0: [], 1: []}
         while not self.watcher.fake.open(100_000) or self.running.watches.lagging_watch_count:
             self.watcher.open(100_000)

@@ -243,7 +243,7 @@ class MeasurementScenario(QuotaScenario):
 
 
 class SingleMemberMeasurementTests(MeasurementScenario):
-    def test_missing_record_causes_a_warning_until_a_measurement_succeeds(self):
+    def test_missing_record_causes_a_warning_until_it_is_readable_again(self):
         machine, process = self.leader, self.leader.process
         repair = self.damage(machine)
         self.run_for(60)

@@ -17,7 +17,7 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 RENEWALS_IN_FLIGHT_MAX = 250  # in flight per stream
-UNREAD_RESPONSE_BYTES_MAX = 4096
+UNREAD_RENEWAL_BYTES_MAX = 4096
 """
 No renewal begins while a stream has more unread response bytes.
 
@@ -80,7 +80,7 @@ class KeepAliveStream:
             ttl = member.leases.try_fast_path_renewal(lease_id)
             if ttl is not None:
                 self._is_backlogged = (
-                    self._call.send(lease_response(header, lease_id, ttl)) > UNREAD_RESPONSE_BYTES_MAX
+                    self._call.send(lease_response(header, lease_id, ttl)) > UNREAD_RENEWAL_BYTES_MAX
                 )
                 return
         renewal = _LeaseRenewal(self, lease_id, header)
@@ -111,9 +111,7 @@ class KeepAliveStream:
         in_flight, queued_ids = self._renewals_in_flight, self._queued_lease_ids
         while True:
             if in_flight and in_flight[0].response:
-                self._is_backlogged = (
-                    self._call.send(in_flight.popleft().response) > UNREAD_RESPONSE_BYTES_MAX
-                )
+                self._is_backlogged = self._call.send(in_flight.popleft().response) > UNREAD_RENEWAL_BYTES_MAX
             elif queued_ids and not self._is_backlogged and len(in_flight) < RENEWALS_IN_FLIGHT_MAX:
                 lease_id = int.from_bytes(queued_ids[:_LEASE_ID_BYTES], signed=True)
                 del queued_ids[:_LEASE_ID_BYTES]

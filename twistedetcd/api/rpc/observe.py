@@ -22,7 +22,7 @@ from twistedetcd.pb.v3election_pb2 import LeaderResponse
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.tracebacks import drop_traceback
 
-UNREAD_RESPONSE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
+UNREAD_LEADER_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
 _WATCH_PUTS_ONLY = Options(deletes=False)
 
 
@@ -67,7 +67,7 @@ class ElectionObserver:
     @property
     def ready(self) -> bool:
         queue = self._observe_call.call.queue
-        return queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX
+        return queue is None or queue.bytes <= UNREAD_LEADER_BYTES_MAX
 
     def changed(self, watches: Sequence[Any], batch: Batch) -> Sequence[Any]:
         if not self.ready:

@@ -46,7 +46,7 @@ from twistedetcd.protocols.grpc.counting import (
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.timer import Timer
 
-UNREAD_RESPONSE_BYTES_MAX = 256 * 1024
+UNREAD_EVENT_BYTES_MAX = 256 * 1024
 """Unread bytes per stream above which event delivery pauses."""
 UNREAD_CONTROL_BYTES_MAX = 1024 * 1024
 """Unread bytes of non-event responses above which a stream is closed."""
@@ -112,7 +112,7 @@ class WatchAPI:
         encoded = self._last_encoded_events
         if encoded is None or encoded.batch is not batch:
             encoded = EncodedEvents(self.header(batch.revision), batch)
-            self._last_encoded_events = encoded if batch.bytes <= UNREAD_RESPONSE_BYTES_MAX else None
+            self._last_encoded_events = encoded if batch.bytes <= UNREAD_EVENT_BYTES_MAX else None
         return encoded
 
 
@@ -173,7 +173,7 @@ class WatchStream:
         self._is_waiting_for_space = False
         """Whether events are delayed because the connection's other streams have filled its buffer."""
         self._fast_path_bytes_max = min(
-            UNREAD_RESPONSE_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
+            UNREAD_EVENT_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
         )
         """Up to this size, one batch's events for several watches are sent without a check of each."""
         seconds = api.options.progress_seconds
@@ -352,7 +352,7 @@ class WatchStream:
     @property
     def ready(self) -> bool:
         queue = self._call.queue
-        return (queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX) and not self._is_waiting_for_space
+        return (queue is None or queue.bytes <= UNREAD_EVENT_BYTES_MAX) and not self._is_waiting_for_space
 
     def _must_wait_for_space(self, length: int) -> bool:
         connection = self._call.connection

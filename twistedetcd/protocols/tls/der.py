@@ -13,7 +13,7 @@ from asn1crypto import core, parser  # type: ignore[import-untyped]
 
 BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, OBJECT_IDENTIFIER, SEQUENCE = 1, 2, 3, 4, 6, 0x30
 UTF8_STRING, NUMERIC_STRING, PRINTABLE_STRING, T61_STRING, IA5_STRING = 12, 18, 19, 20, 22
-UTC_TIME, GENERALIZED_TIME, UNIVERSAL_STRING, BMP_STRING = 23, 24, 28, 30
+UTC_TIME, UNIVERSAL_STRING, BMP_STRING = 23, 28, 30
 CONSTRUCTED, CONTEXT = 0x20, 0x80
 """The bits of a tag that mark an element with children, and one that is numbered within its parent."""
 _TAG_NUMBER_MAX = 30  # the largest that fits in one byte
