@@ -79,7 +79,8 @@ class Clustering:
         self._local_id = node.raft.id
         self._cluster = cluster
         self._node = node
-        self._request_timeout_seconds, self._election_timeout_seconds = timeouts
+        self._request_timeout_seconds = timeouts.request_seconds
+        self._election_timeout_seconds = timeouts.election_seconds
         self._leader_known_since = -2 * timeouts.election_seconds
         """When this member last learned of a new leader."""
         self._leaderless_since = -inf

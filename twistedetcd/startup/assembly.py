@@ -277,7 +277,8 @@ class MemberAssembly:
 
     def _build_member_state(self) -> MemberState:
         config, disk = self._config, self.disk
-        member_id, cluster_id = disk.identity
+        member_id = disk.identity.node_id
+        cluster_id = disk.identity.cluster_id
         client_urls = tuple(config.advertise_client_urls)
         return MemberState(
             identity=disk.initial_member._replace(id=member_id, name=config.name, client_urls=client_urls),
@@ -348,8 +349,8 @@ class MemberAssembly:
             ),
             on_fatal_error=self._failure_signal,
             limits=BatchLimits(
-                config.backend_batch_interval_seconds,
-                self._backend_batch_limit(),
+                interval_seconds=config.backend_batch_interval_seconds,
+                operations_max=self._backend_batch_limit(),
                 may_delay=lambda: has_default_interval and quota.is_far_from_full(SMALL_BATCH_BYTES),
             ),
             activity=activity,
@@ -359,7 +360,9 @@ class MemberAssembly:
         self, committer: Committer, apply_loop: ApplyLoop, quota: Quota, compactions: CompactionQueue
     ) -> StorageComponents:
         host = self._host
-        writers = BackendWriters(committer, host.run_in_backend_writer, host.run_in_worker)
+        writers = BackendWriters(
+            committer, run_in_writer=host.run_in_backend_writer, run_in_worker=host.run_in_worker
+        )
         snapshot_transfer, slow_reads = (
             self._build_snapshot_transfer(writers, apply_loop),
             Scheduler(host.clock),
@@ -497,7 +500,11 @@ class MemberAssembly:
             run_snapshotter=self._run_snapshotter,
             snapshot_source=source,
             on_fatal_error=self._failure_signal,
-            policy=SnapshotPolicy(snapshot_interval, config.max_wals, config.max_snapshots),
+            policy=SnapshotPolicy(
+                entries_per_snapshot=snapshot_interval,
+                wals_max=config.max_wals,
+                snapshots_max=config.max_snapshots,
+            ),
             snapshot_index=disk.snapshot.index,
         )
 
@@ -541,7 +548,9 @@ class MemberAssembly:
         )
         stalls = StallMonitor(monitored, config.tick_seconds)
         actions = self._host.automatic_actions
-        options = LeadershipOptions(config.slow_disk_leader_transfer, config.avoid_leadership)
+        options = LeadershipOptions(
+            leaves_slow_disk=config.slow_disk_leader_transfer, avoids_leadership=config.avoid_leadership
+        )
         SlowDiskMonitor(clock.seconds, consensus.node, clustering, stalls, actions, options)
         if config.avoid_leadership:
             LeadershipAvoidance(clock.seconds, consensus.node, clustering, actions)

@@ -127,15 +127,16 @@ def certificate_warnings(report: CertificateReport, unix_time: float) -> Iterato
             f"The TLS files are unusable: {report.error}. Correct them; the member keeps the previous "
             "certificates until it restarts.",
         )
-    for flag, path, certificates in report.files:
-        due = [one for one in certificates if now >= renewal_time(one)]
+    for file in report.files:
+        flag = file.flag
+        due = [one for one in file.certificates if now >= renewal_time(one)]
         if due and flag != _PEER_AUTO_TLS_FLAG:  # That one is renewed, or the error above says why not.
             first = min(due, key=lambda one: one.not_valid_after_utc)
             verb = "expires" if now < first.not_valid_after_utc else "expired"
             step = _NEXT_STEP_BY_FLAG.get(flag, _RENEWAL_NEXT_STEP)
             yield MemberWarning(
                 WarningKind.CERTIFICATE,
-                f"The certificate {describe_certificate(first)} in {path} (--{flag}) {verb} on "
+                f"The certificate {describe_certificate(first)} in {file.path} (--{flag}) {verb} on "
                 f"{first.not_valid_after_utc:%Y-%m-%d at %H:%M} UTC. {step}",
                 subject=flag,
             )

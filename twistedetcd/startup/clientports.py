@@ -216,13 +216,10 @@ class ClientPorts(Service):
                 self._reactor, config.http_addresses, self.http_factory, secure, LISTEN_BACKLOG
             )
         for address in addresses:
-            host, port, tls = address
-            listen_address, logged_address = (
-                address.path or f"{host}:{port}",
-                address.path or format_host_port(host, port),
-            )
+            listen_address = address.path or f"{address.host}:{address.port}"
+            logged_address = address.path or format_host_port(address.host, address.port)
             self._log.info("ready to serve client requests on {address}", address=listen_address)
-            security = "securely" if tls else "insecurely; this is strongly discouraged!"
+            security = "securely" if address.tls else "insecurely; this is strongly discouraged!"
             log_event(
                 self._log.info,
                 f"serving client traffic {security}",

@@ -114,7 +114,9 @@ class CoordinationAssembly:
         self._host = host
         self._cluster = cluster = disk.cluster
         self._raft = raft
-        self._timeouts = Timeouts(config.request_timeout_seconds, config.election_timeout_ms / 1000)
+        self._timeouts = Timeouts(
+            request_seconds=config.request_timeout_seconds, election_seconds=config.election_timeout_ms / 1000
+        )
         self.role = role = LocalRole(raft, cluster)
         rpc = RPCDispatcher(
             host.clock,

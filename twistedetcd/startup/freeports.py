@@ -26,18 +26,18 @@ def allocate_free_client_ports(config: Config) -> tuple[Config, list[socket.sock
     allocated_urls: dict[str, str] = {}
     ports: list[int] = []
     for url in config.listen_client_urls:
-        host, port, _ = parsed = address(url)
-        if port or parsed.path:
+        parsed = address(url)
+        if parsed.port or parsed.path:
             continue
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        family = socket.AF_INET6 if ":" in parsed.host else socket.AF_INET
         holder = socket.socket(family, socket.SOCK_STREAM)
         reserved_sockets.append(holder)
         try:
-            holder.bind((host, 0))
+            holder.bind((parsed.host, 0))
         except OSError as error:
             for reserved in reserved_sockets:
                 reserved.close()
-            raise MemberError(f"cannot listen on {host}:0: {error.strerror}") from error
+            raise MemberError(f"cannot listen on {parsed.host}:0: {error.strerror}") from error
         ports.append(holder.getsockname()[1])
         allocated_urls[url] = _replace_url_port(url, ports[-1])
     if not allocated_urls:

@@ -147,8 +147,8 @@ class WriteWindow:
         """Whether a further write that would have to wait is refused."""
         if self._bytes_when_full is None:
             return False
-        waiting_bytes, applied_bytes = self._bytes_when_full
-        if self.applied_bytes > applied_bytes:
+        waiting_bytes = self._bytes_when_full.waiting_bytes
+        if self.applied_bytes > self._bytes_when_full.applied_bytes:
             # A pool of workers that began above the limit only replaces its answered writes. They arrive
             # before the window is refilled, and a second window allows for their different sizes.
             waiting_bytes += 2 * self._bytes_max

@@ -66,7 +66,11 @@ class DamageHandler:
         is_self_managing: bool,
         learners_max: int,
     ) -> None:
-        self._cluster, self._node, self._clustering, self._snapshot_transfer, self._stop_member = context
+        self._cluster = context.cluster
+        self._node = context.node
+        self._clustering = context.clustering
+        self._snapshot_transfer = context.snapshot_transfer
+        self._stop_member = context.stop_member
         self._jitter, self._is_self_managing, self._learners_max = jitter, is_self_managing, learners_max
         self._timer = Timer(clock)
         self._damage: BaseException | None = None

@@ -117,7 +117,9 @@ class PeerReceiver:
         self._peers = peers
         self._node = node
         self._guard = guard
-        self._directories, self._origins, self._notes = records
+        self._directories = records.directories
+        self._origins = records.origins
+        self._notes = records.notes
         self._snapshot_transfer = snapshot_transfer
         self._snapshot_sender = snapshot_sender
         self._hooks = hooks

@@ -59,7 +59,9 @@ class AutoDefragmentation:
         self._store = member.store
         self._write_buffer = member.write_buffer
         self._defragmentation = defragmentation
-        self._reports, self._jitter, self._actions = context
+        self._reports = context.reports
+        self._jitter = context.jitter
+        self._actions = context.actions
         self._poll_timer = Timer(clock)
         self._attempt: Deferred[None] = succeed(None)
         self._compacted_at_last_run = 0

@@ -194,15 +194,16 @@ class SpaceManager:
             turn_wait_seconds=now - self._defragmentation_wanted_since,
             full_peer_quota_bytes=full_peer_quota_bytes,
         )
-        self.state, revision, defragments, skips_turn = decide(demand, remedies)
+        decision = decide(demand, remedies)
+        self.state = decision.state
         self._defragmentation_wanted_since = (
-            min(now, self._defragmentation_wanted_since) if defragments else inf
+            min(now, self._defragmentation_wanted_since) if decision.defragments else inf
         )
         self._update_admission()
-        if defragments and defragmentation:
-            defragmentation.try_to_run(skips_turn)
-        if revision > max(0, compact_revision):
-            await self._compact(revision, demand, is_for_peer=bool(full_peer_quota_bytes))
+        if decision.defragments and defragmentation:
+            defragmentation.try_to_run(decision.skips_turn)
+        if decision.revision > max(0, compact_revision):
+            await self._compact(decision.revision, demand, is_for_peer=bool(full_peer_quota_bytes))
 
     async def _clear_alarms(self, reports: dict[int, SpaceReport]) -> int:
         """Clear the alarms of members that cannot do so. Return the quota of one that lacks space, or 0."""

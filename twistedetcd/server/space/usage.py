@@ -109,11 +109,12 @@ class UsageEstimator:
             self.measure().addErrback(self._on_measurement_failed)
         if self._latest is UNMEASURED:
             return None
-        records, measured_bytes, overhead, sparse = self._latest
+        latest = self._latest
         used = self._write_buffer.size_in_use_bytes()
         # What was written since then counts as history until the next measurement.
-        live = min(used, measured_bytes - sparse - int(records.history_bytes * overhead))
-        sparse = min(sparse, used - live)
+        measured_history = int(latest.records.history_bytes * latest.packed_overhead)
+        live = min(used, latest.used_bytes - latest.sparse_bytes - measured_history)
+        sparse = min(latest.sparse_bytes, used - live)
         return QuotaUsage(self._storage.quota.bytes_max or 0, live, used - live - sparse, sparse)
 
     def measure(self, is_urgent: bool = False, is_packed: bool = False) -> Deferred[Measurement]:

@@ -155,7 +155,9 @@ class Committer:
         self._run_in_writer = run_in_writer
         self._write_consistent_index = write_consistent_index
         self._on_fatal_error = on_fatal_error
-        self._batch_interval_seconds, self._batch_operations_max, self._may_delay = limits
+        self._batch_interval_seconds = limits.interval_seconds
+        self._batch_operations_max = limits.operations_max
+        self._may_delay = limits.may_delay
         self._activity = activity
         self._batch_interval_timer = Timer(clock)
         self._written_bytes_at_interval = 0

@@ -57,7 +57,9 @@ class Defragmentation:
     ) -> None:
         self._backend = backend
         self._write_buffer = write_buffer
-        self._committer, self._run_in_writer, self._run_in_worker = writers
+        self._committer = writers.committer
+        self._run_in_writer = writers.run_in_writer
+        self._run_in_worker = writers.run_in_worker
         self._wait_for_compactions = wait_for_compactions
         self._create_replacement_store = create_replacement_store
         self._run_under_snapshot_lock = run_under_snapshot_lock

@@ -101,7 +101,9 @@ class RaftSnapshotManager:
         self._run_snapshotter = run_snapshotter
         self._snapshot_source = snapshot_source
         self._on_fatal_error = on_fatal_error
-        self._entries_per_snapshot, self._wal_segments_max, self._snapshot_files_max = policy
+        self._entries_per_snapshot = policy.entries_per_snapshot
+        self._wal_segments_max = policy.wals_max
+        self._snapshot_files_max = policy.snapshots_max
         self.snapshot_index = snapshot_index
         self._next_snapshot_index = (
             _NEVER_SNAPSHOT_THRESHOLD

@@ -163,8 +163,9 @@ class AutomaticRestore:
         survey = self._target.survey
         if situation is None or survey is None:
             raise InProgress(f"looking for a backup in {self._config.backup_to}")
-        action, reason = decide(situation)
-        if action is Action.FORM:
+        decision = decide(situation)
+        reason = decision.reason
+        if decision.action is Action.FORM:
             return False
         if reason not in (None, Reason.NOT_QUIET_YET):
             raise NeedsOperator(explain_wait(self._config, situation, reason))
