@@ -3,13 +3,16 @@ Builds a member's object graph: the one wiring for production, embedding, simula
 
 The clock, threads, files and randomness come from the `HostEnvironment`. Components are built bottom-up, and
 each is given only objects that exist. Calls in the other direction are subscriptions by the later component.
+There is one cycle, between the writes and the apply loop, which ``_build_write_path`` explains.
+
+The order of construction is behavior: it fixes the order of random draws, of callbacks and of cleanup.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
@@ -50,6 +53,7 @@ from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
+from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, Snapshot
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
@@ -126,6 +130,15 @@ INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving hal
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
 
 
+class _WritePath(NamedTuple):
+    """The components that admit a request, and those that apply it."""
+
+    space: SpaceGate
+    slow_request_log: SlowRequestLog
+    requests: RaftRequests
+    apply_loop: ApplyLoop
+
+
 class MemberAssembly:
     """
     A fully wired member that has not been started.
@@ -168,83 +181,48 @@ class MemberAssembly:
         )
         activity = BackendActivity()
         self.turn = Turn(host.clock, give_way=host.yield_cpu)
-        self.disk: MemberDisk = MemberDisk(
-            config,
-            host.files,
-            host.open_backend,
-            lambda directory: host.build_wal_options(directory, lambda: activity.is_busy),
-            closers,
-            host.join_info,
-            host.find_received_store,
-        )
-        self._local_records = local = LocalRecords(self.disk, host)
+
+        # 1. Open the data directory, and load the replicated state.
+        self.disk: MemberDisk = self._open_disk(activity, closers)
+        self._local_records = LocalRecords(self.disk, host)
         state = self._build_member_state()
-        quota, compactions = build_backend_quota(config, self.disk), self._build_compaction_queue()
-        self.catch_up_log = log = self._build_catch_up_log(closers)
-        earlier_entries = self._read_unarchived_entries()
-        raft, self.raft_log = self.disk.raft(host.randrange, local.formed_with, log)
-        log.on_loaded += [raft.resume_replication, self.turn.wake]
+        quota = build_backend_quota(config, self.disk)
+        compactions = self._build_compaction_queue()
+
+        # 2. Restore raft from the WAL.
+        self.catch_up_log = self._build_catch_up_log(closers)
+        earlier_entries = self._read_unarchived_entries()  # before any use of the WAL, which it may reopen
+        raft, self.raft_log = self._restore_raft()
         coordination = CoordinationAssembly(config, host, self.disk, raft, self._overload_rejections)
-        role = coordination.role
-        slow_log = SlowRequestLog(
-            config.request_timeout_seconds, config.warning_unary_request_duration_seconds
+
+        # 3. Build the path of a write, from its admission to the backend.
+        write_path = self._build_write_path(raft, coordination, state, quota, compactions)
+        committer = self._build_backend_committer(write_path.apply_loop, coordination.role, activity, quota)
+        storage = self._build_storage_components(committer, write_path.apply_loop, quota, compactions)
+
+        # 4. Build the node that drives raft, and connect it to the peers.
+        self.log_trimmer = coordination.build_log_trimmer(self.catch_up_log)
+        consensus, records = self._build_consensus(raft, coordination, write_path, state, storage)
+
+        # 5. Build the background work, and the member that starts and stops it.
+        origins = self._local_records.origins
+        self.history_namer = HistoryNamer(
+            host.clock, origins, consensus.node, consensus.clustering, host.randrange
         )
-        # The apply loop ends the writes, and they wait for its backlog. No write arrives before both exist.
-        space = SpaceGate(quota, lambda: is_catching_up(raft, apply_loop.index, apply_loop.term))
-        requests = self._build_requests(
-            raft, coordination, space, slow_log, lambda: apply_loop.is_backlog_full
-        )
-        apply_loop: ApplyLoop = self._build_apply_loop(
-            requests.writes, state, slow_log, raft, quota, compactions
-        )
-        committer = self._build_backend_committer(apply_loop, role, activity, quota)
-        storage = self._build_storage_components(committer, apply_loop, quota, compactions)
-        self.log_trimmer = trimmer = coordination.build_log_trimmer(log)
-        outgoing = coordination.build_senders(
-            apply_loop, trimmer, storage.snapshot_transfer, self.turn, local.origins
-        )
-        node = self._build_raft_node(raft, requests, apply_loop, trimmer, outgoing)
-        records = local.build_peer_records(node, self.raft_log.last_index())
-        clustering = coordination.build_clustering(
-            node,
-            outgoing,
-            LocalMember(
-                identity=state.identity,
-                appliers=self._applier_plugins.required_appliers_spec,
-                records=records,
-                turn=self.turn,
-                on_removal_notice=self._on_removal_notice,
-            ),
-        )
-        consensus = ConsensusComponents(
-            intake=requests.intake,
-            space=space,
-            node=node,
-            apply_loop=apply_loop,
-            snapshots=self._build_snapshot_manager(node, role, storage),
-            snapshot_sender=outgoing.snapshot_sender,
-            clustering=clustering,
-            slow_request_log=slow_log,
-            output=self.turn,
-        )
-        self.history_namer = HistoryNamer(host.clock, local.origins, node, clustering, host.randrange)
         self.auto_membership = self._build_auto_membership(consensus, records)
         controllers = self._build_background_controllers(state, storage, consensus, closers)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
-        self.tokens = tokens = self._build_token_provider()
-        closers.append(tokens.stop)
-        identity = Identity(state.auth, tokens, config.client_cert_auth)
-        links = self._build_call_interceptors(identity)
-        self.has_interceptors = bool(links)
+
+        # 6. Build what uses the member: authentication, backups and the API.
+        self.tokens = self._build_token_provider()
+        closers.append(self.tokens.stop)
+        identity = Identity(state.auth, self.tokens, config.client_cert_auth)
+        interceptors = self._build_call_interceptors(identity)
+        self.has_interceptors = bool(interceptors)
         self.client_traffic = ClientTraffic(identity)
         self.backups = self._build_backup_service(earlier_entries)
-        if self.backups is not None:
-            self.member.warnings.sources.append(self.backups.warnings)
-        if self.auto_membership is not None:
-            self.member.warnings.sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
-            self.member.warnings.sources.append(self._build_seed_check(node))
-        self.member.warnings.sources.append(self._applier_plugins.warnings)
-        self.methods = self._build_grpc_methods(identity, links)
+        self._connect_warning_sources()
+        self.methods = self._build_grpc_methods(identity, interceptors)
 
     def start(self) -> Deferred[None]:
         """Start the member as `EtcdServer.start` does, then run the initial corruption check if enabled."""
@@ -275,6 +253,18 @@ class MemberAssembly:
             raise
         await self.backups.stopService()
 
+    def _open_disk(self, activity: BackendActivity, closers: list[Callable[[], object]]) -> MemberDisk:
+        host = self._host
+        return MemberDisk(
+            self._config,
+            host.files,
+            host.open_backend,
+            lambda directory: host.build_wal_options(directory, lambda: activity.is_busy),
+            closers,
+            host.join_info,
+            host.find_received_store,
+        )
+
     def _build_member_state(self) -> MemberState:
         config, disk = self._config, self.disk
         member_id = disk.identity.node_id
@@ -301,14 +291,45 @@ class MemberAssembly:
             host.run_in_worker,
             lambda size: require_free_space(host.files, path, size, "keep the log"),
         )
-        log = CatchUpLog(directory, host.catch_up_limits)
-        closers.append(log.close)
-        return log
+        catch_up_log = CatchUpLog(directory, host.catch_up_limits)
+        closers.append(catch_up_log.close)
+        return catch_up_log
+
+    def _restore_raft(self) -> tuple[RawNode, MemoryStorage]:
+        """Return the raft state machine, which does no I/O, and the log entries that it has in memory."""
+        raft, raft_log = self.disk.raft(
+            self._host.randrange, self._local_records.formed_with, self.catch_up_log
+        )
+        self.catch_up_log.on_loaded += [raft.resume_replication, self.turn.wake]
+        return raft, raft_log
 
     def _build_compaction_queue(self) -> CompactionQueue:
         clock = self._host.clock
         slices = Scheduler(clock, self._config.compaction_sleep_interval_seconds)
         return CompactionQueue(slices, self._failure_signal, clock.seconds)
+
+    def _build_write_path(
+        self,
+        raft: RawNode,
+        coordination: CoordinationAssembly,
+        state: MemberState,
+        quota: Quota,
+        compactions: CompactionQueue,
+    ) -> _WritePath:
+        config = self._config
+        slow_log = SlowRequestLog(
+            config.request_timeout_seconds, config.warning_unary_request_duration_seconds
+        )
+        # The apply loop completes the writes, and the writes wait for its backlog, so each needs the other.
+        # These two lambdas name the apply loop before it exists. They are not called before a write arrives.
+        space = SpaceGate(quota, lambda: is_catching_up(raft, apply_loop.index, apply_loop.term))
+        requests = self._build_requests(
+            raft, coordination, space, slow_log, lambda: apply_loop.is_backlog_full
+        )
+        apply_loop: ApplyLoop = self._build_apply_loop(
+            requests.writes, state, slow_log, raft, quota, compactions
+        )
+        return _WritePath(space, slow_log, requests, apply_loop)
 
     def _build_apply_loop(
         self,
@@ -394,6 +415,43 @@ class MemberAssembly:
             create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),
             require_disk_space=disk.require_snapshot_space,
         )
+
+    def _build_consensus(
+        self,
+        raft: RawNode,
+        coordination: CoordinationAssembly,
+        write_path: _WritePath,
+        state: MemberState,
+        storage: StorageComponents,
+    ) -> tuple[ConsensusComponents, PeerRecords]:
+        """Return the raft node with the components that act on it, and the member's records of its peers."""
+        local = self._local_records
+        apply_loop = write_path.apply_loop
+        outgoing = coordination.build_senders(
+            apply_loop, self.log_trimmer, storage.snapshot_transfer, self.turn, local.origins
+        )
+        node = self._build_raft_node(raft, write_path.requests, apply_loop, self.log_trimmer, outgoing)
+        records = local.build_peer_records(node, self.raft_log.last_index())
+        local_member = LocalMember(
+            identity=state.identity,
+            appliers=self._applier_plugins.required_appliers_spec,
+            records=records,
+            turn=self.turn,
+            on_removal_notice=self._on_removal_notice,
+        )
+        clustering = coordination.build_clustering(node, outgoing, local_member)
+        consensus = ConsensusComponents(
+            intake=write_path.requests.intake,
+            space=write_path.space,
+            node=node,
+            apply_loop=apply_loop,
+            snapshots=self._build_snapshot_manager(node, coordination.role, storage),
+            snapshot_sender=outgoing.snapshot_sender,
+            clustering=clustering,
+            slow_request_log=write_path.slow_request_log,
+            output=self.turn,
+        )
+        return consensus, records
 
     def _build_raft_node(
         self,
@@ -538,22 +596,8 @@ class MemberAssembly:
         housekeeping = Housekeeping(config, self._host, state, storage, consensus, sampler)
         alarm_controller = housekeeping.alarm_controller
         periodic += housekeeping.periodic_tasks
-        monitored = MonitoredComponents(
-            consensus.node,
-            consensus.apply_loop,
-            storage.committer,
-            state.write_buffer,
-            storage.defragmentation,
-            clustering,
-        )
-        stalls = StallMonitor(monitored, config.tick_seconds)
-        actions = self._host.automatic_actions
-        options = LeadershipOptions(
-            leaves_slow_disk=config.slow_disk_leader_transfer, avoids_leadership=config.avoid_leadership
-        )
-        SlowDiskMonitor(clock.seconds, consensus.node, clustering, stalls, actions, options)
-        if config.avoid_leadership:
-            LeadershipAvoidance(clock.seconds, consensus.node, clustering, actions)
+        stalls = self._build_stall_monitor(state, storage, consensus)
+        self._connect_leadership_policies(consensus, stalls)
         monitoring = Monitoring(self._host, self.disk, state, storage, consensus, stalls)
         monitoring.watch_space(config, housekeeping)
         monitoring.watch_for_deletion(closers)
@@ -564,7 +608,7 @@ class MemberAssembly:
             alarm_controller=alarm_controller,
             corruption_checker=self._build_corruption_checker(storage, consensus, alarm_controller),
             stall_monitor=stalls,
-            automatic_actions=actions,
+            automatic_actions=self._host.automatic_actions,
             warnings=monitoring.warnings,
             free_space=monitoring.free_space,
             overload_rejections=self._overload_rejections,
@@ -576,6 +620,31 @@ class MemberAssembly:
             failure_signal=self._failure_signal,
             on_fatal_error=self._host.on_failure,
         )
+
+    def _build_stall_monitor(
+        self, state: MemberState, storage: StorageComponents, consensus: ConsensusComponents
+    ) -> StallMonitor:
+        monitored = MonitoredComponents(
+            consensus.node,
+            consensus.apply_loop,
+            storage.committer,
+            state.write_buffer,
+            storage.defragmentation,
+            consensus.clustering,
+        )
+        return StallMonitor(monitored, self._config.tick_seconds)
+
+    def _connect_leadership_policies(self, consensus: ConsensusComponents, stalls: StallMonitor) -> None:
+        """Build the policies that transfer leadership. Their subscriptions to the node keep them alive."""
+        config = self._config
+        now = self._host.clock.seconds
+        actions = self._host.automatic_actions
+        options = LeadershipOptions(
+            leaves_slow_disk=config.slow_disk_leader_transfer, avoids_leadership=config.avoid_leadership
+        )
+        SlowDiskMonitor(now, consensus.node, consensus.clustering, stalls, actions, options)
+        if config.avoid_leadership:
+            LeadershipAvoidance(now, consensus.node, consensus.clustering, actions)
 
     def _build_root_password_setup(
         self, state: MemberState, consensus: ConsensusComponents
@@ -606,6 +675,16 @@ class MemberAssembly:
         return BackupService(
             self.member, self.raft_log, self._config, environment, self.history_namer, earlier_entries
         )
+
+    def _connect_warning_sources(self) -> None:
+        """Add the warnings of the optional components to those that every member has."""
+        sources = self.member.warnings.sources
+        if self.backups is not None:
+            sources.append(self.backups.warnings)
+        if self.auto_membership is not None:
+            sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
+            sources.append(self._build_seed_check(self.member.node))
+        sources.append(self._applier_plugins.warnings)
 
     def _build_seed_check(self, node: RaftNode) -> WarningSource:
         from twistedetcd.server.auto.absent_seeds import AbsentSeedCheck  # see `optional_modules`
