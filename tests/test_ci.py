@@ -1,6 +1,7 @@
 """``.ci/run`` counts trial's results, and fails on a skip that ``.ci/allowed-skips`` does not list."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -55,6 +56,12 @@ class CIScriptTests(SynchronousTestCase):
         self.assertEqual((1, "10 passed, 1 failed"), (status, lines[-1]))
         self.assertLess(lines.index("FAIL: sample.Tests.test_fails"), lines.index("[FAIL]"))
         self.assertIn("builtins.AssertionError: on purpose", lines)
+
+    def test_slowest_modules_precede_the_closing_line_of_a_serial_and_a_parallel_run(self):
+        for trial_flags in ("", "--jobs=2"):
+            status, lines = self.run_ci([], trial_flags)
+            self.assertEqual((0, "11 passed, 0 failed"), (status, lines[-1]))
+            self.assertTrue(re.fullmatch(r" +\d+\.\d s  sample", lines[lines.index("Slowest modules:") + 1]))
 
     def test_parallel_run_without_tests_fails(self):
         status, lines = self.run_ci([], "--jobs=2", body="pass")

@@ -1,15 +1,18 @@
-"""Tests are selected by tier, and leave scratch data only if they fail."""
+"""Tests are selected by tier, timed by module, and leave scratch data only if they fail."""
 
 import os
 import sys
 import warnings
+from io import StringIO
 from pathlib import Path
 from types import ModuleType
 
+from twisted.internet.task import Clock
 from twisted.trial.reporter import TestResult
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import tiers
+from tests.runner import SLOWEST_MODULE_COUNT, BriefReporter, ModuleTimes, TimingDistReporter
 from tests.tiers import extended, if_long, long, quick, tier_of
 
 
@@ -34,6 +37,46 @@ class TierTests(SynchronousTestCase):
             self.patch(tiers, "LONG", is_long)
             case_type = type("Case", (SynchronousTestCase,), {"test": if_long(extended(lambda _: None))})
             self.assertIs(expected, tier_of(case_type("test")))
+
+
+class SlowestModulesTests(SynchronousTestCase):
+    def setUp(self):
+        self.clock = Clock()
+        self.output = StringIO()
+        self.module_times = ModuleTimes(self.clock.seconds)
+        self.reporter = BriefReporter(self.output, total=0, module_times=self.module_times)
+
+    def make_test(self, module):
+        return type("Case", (SynchronousTestCase,), {"__module__": module, "test": lambda _: None})("test")
+
+    def report(self):
+        """Return the seconds and the name of each module that the report lists."""
+        self.reporter.done()
+        rows = [line.partition(" s  ") for line in self.output.getvalue().splitlines()]
+        return [(float(seconds), module) for seconds, separator, module in rows if separator]
+
+    def test_report_lists_the_modules_whose_tests_took_longest_in_total(self):
+        modules = [f"tests.module_{number}" for number in range(SLOWEST_MODULE_COUNT + 1)]
+        for module, seconds in [*((module, 2) for module in modules), (modules[-1], 1)]:
+            test = self.make_test(module)
+            self.reporter.startTest(test)
+            self.clock.advance(seconds)
+            self.reporter.stopTest(test)
+        others = [(2, module) for module in modules[: SLOWEST_MODULE_COUNT - 1]]
+        self.assertEqual([(3, modules[-1]), *others], self.report())
+
+    def test_parallel_test_is_timed_from_when_a_worker_receives_it(self):
+        parallel = TimingDistReporter(self.reporter, self.module_times)
+        slow = self.make_test("slow")
+        fast = self.make_test("fast")
+        parallel.startTest(slow)
+        self.clock.advance(1)
+        parallel.startTest(fast)
+        self.clock.advance(2)
+        parallel.stopTest(fast)
+        self.clock.advance(4)
+        parallel.stopTest(slow)
+        self.assertEqual([(7, "slow"), (2, "fast")], self.report())
 
 
 class ScratchTests(SynchronousTestCase):
