@@ -56,7 +56,7 @@ class MemberWarning:
     A condition that needs an operator.
 
     Attributes:
-        message: The cause and the next step, in one or two sentences with at most one command, which is in
+        message: The cause and the next step, in a few sentences with at most one command, which is in
             backticks.  Its figures may change over time.
         subject: Tells apart the warnings of one kind, and stays the same while the condition lasts.
         delay_seconds: How long the condition must last before it is listed, if it is normal for a moment.

@@ -600,7 +600,7 @@ class MemberAssembly:
         self._connect_leadership_policies(consensus, stalls)
         monitoring = Monitoring(self._host, self.disk, state, storage, consensus, stalls)
         monitoring.watch_space(config, housekeeping)
-        monitoring.watch_for_deletion(closers)
+        monitoring.watch_for_deletion(config, closers)
         monitoring.handle_damage(config, self._failure_signal)
         periodic += monitoring.periodic_tasks
         return BackgroundControllers(

@@ -126,13 +126,14 @@ class Monitoring:
             )
         )
 
-    def watch_for_deletion(self, closers: list[Callable[[], object]]) -> None:
+    def watch_for_deletion(self, config: Config, closers: list[Callable[[], object]]) -> None:
         """Warn if the member's files are deleted while it runs.  ``closers`` receives cleanup functions."""
         backend = self._disk.backend
         get_store_path = (lambda: backend.path) if backend.durable else None
         check = DeletionCheck(self._disk.directory, get_store_path, closers)
         deleted_path = Sampler(self._host.clock, self._host.run_in_worker, check.find_deleted_path)
-        self.warnings.sources.append(lambda: conditions.deletion_warnings(deleted_path.latest))
+        client_urls = config.advertise_client_urls
+        self.warnings.sources.append(lambda: conditions.deletion_warnings(deleted_path.latest, client_urls))
         self.periodic_tasks.append(deleted_path)
 
     def handle_damage(self, config: Config, failure_signal: FailureSignal) -> None:

@@ -299,6 +299,7 @@ class DeletionTests(WarningScenario):
     def assert_only_warns(self, path):
         process = self.leader.process
         self.assert_appears("damage", f"{path} was deleted, emptied or replaced")
+        self.assert_appears("damage", f"`ETCDCTL_ENDPOINTS={self.leader.config.advertise_client_urls[0]} ")
         self.assertIsInstance(self.request_and_wait(pb.PutRequest(key=b"k"), self.leader), pb.PutResponse)
         self.assertIs(process, self.leader.process)
 

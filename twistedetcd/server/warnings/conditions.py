@@ -50,7 +50,7 @@ def stall_warnings(stalls: StallMonitor) -> Iterator[MemberWarning]:
         yield MemberWarning(WarningKind.STORAGE_STALLED, message)
 
 
-def deletion_warnings(deleted_path: str, client_urls: Sequence[str] = ()) -> Iterator[MemberWarning]:
+def deletion_warnings(deleted_path: str, client_urls: Sequence[str]) -> Iterator[MemberWarning]:
     """Warn if the member's data is no longer at a path.  Its open files may be the only copy."""
     if deleted_path:
         command = format_member_command(client_urls, "snapshot save snapshot.db")
