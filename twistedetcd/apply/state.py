@@ -37,7 +37,7 @@ class StateSettings:
 class ReplicatedState:
     """The state that log entries change, and the write buffer that it is stored through."""
 
-    pending: WriteBuffer
+    write_buffer: WriteBuffer
     store: Store
     lessor: Lessor
     cluster: Cluster
@@ -48,7 +48,7 @@ class ReplicatedState:
 
     def replace_with(self, other: ReplicatedState) -> None:
         """Take over the content of ``other``, which must not be used afterwards. Listeners are kept."""
-        self.pending.replace_with(other.pending)
+        self.write_buffer.replace_with(other.write_buffer)
         self.store.replace_with(other.store)
         self.lessor.replace_with(other.lessor)
         self.cluster.restore()

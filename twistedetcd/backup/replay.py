@@ -92,13 +92,13 @@ class Replay:
         files = [
             one for one in files if self.index < one.last_index and one.first_index <= self._goal.last_index
         ]
-        with closing(WriteBuffer(backend)) as pending:
+        with closing(WriteBuffer(backend)) as write_buffer:
             try:
                 for done, file in enumerate(files):
                     if self._is_at_goal():
                         break
                     progress(done / len(files))
-                    self._apply_segment(file, backend, pending)
+                    self._apply_segment(file, backend, write_buffer)
                 if not self._is_at_goal():
                     raise BackupError(f"the archive has a gap after log entry {self.index}")
             except BackupError as error:
@@ -115,11 +115,11 @@ class Replay:
         following = f", and the next restorable one is {later[0]}" if later else ""
         return f"the last reachable revision is {self.revision}{following}"
 
-    def _apply_segment(self, file: SegmentFile, backend: IBackend, pending: WriteBuffer) -> None:
+    def _apply_segment(self, file: SegmentFile, backend: IBackend, write_buffer: WriteBuffer) -> None:
         """Apply the entries of a segment that precede the goal."""
         segment = self._timeline.read_segment(file).without_entries_through(self.index)
         checked_revision = self.revision
-        state = self._state_machine_for(segment.lease_ttl_min_seconds, backend, pending)
+        state = self._state_machine_for(segment.lease_ttl_min_seconds, backend, write_buffer)
         for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
             if self._is_at_goal():
                 return
@@ -135,7 +135,7 @@ class Replay:
             )
 
     def _state_machine_for(
-        self, lease_ttl_min_seconds: int, backend: IBackend, pending: WriteBuffer
+        self, lease_ttl_min_seconds: int, backend: IBackend, write_buffer: WriteBuffer
     ) -> ReplayStateMachine:
         """
         Return a state machine with the minimum lease TTL that the member had when it wrote a segment.
@@ -148,7 +148,7 @@ class Replay:
             self._state_machine.flush()
             self._committed_position = self.index, self.revision, self.time_ms
         self._lease_ttl_min_seconds = lease_ttl_min_seconds
-        state = run_to_completion(load_state(pending, StateSettings(lease_ttl_min_seconds)))
+        state = run_to_completion(load_state(write_buffer, StateSettings(lease_ttl_min_seconds)))
         self._state_machine = ReplayStateMachine(backend, state, self._load_plugins, self._goal.revision_max)
         return self._state_machine
 
@@ -166,7 +166,7 @@ class ReplayStateMachine:
         self, backend: IBackend, state: ReplicatedState, plugins: PluginLoader, revision_max: float = inf
     ) -> None:
         self._revision_max = revision_max
-        self._backend, self._write_buffer, self._store = backend, state.pending, state.store
+        self._backend, self._write_buffer, self._store = backend, state.write_buffer, state.store
         self._consistent_index = ConsistentIndex(self._write_buffer)
         self.conf_state = self._consistent_index.conf_state
         self._last_applied_entry = Entry(self._consistent_index.term, self._consistent_index.index)

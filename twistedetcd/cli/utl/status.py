@@ -74,13 +74,13 @@ def compute_kv_hash(database: OpenedDatabase, revision: int) -> KeyValueHash:
     Raises:
         EtcdError: The revision is compacted or in the future, or the database is corrupt.
     """
-    pending = WriteBuffer(database.backend)
+    write_buffer = WriteBuffer(database.backend)
     try:
-        store = Store(pending)
+        store = Store(write_buffer)
         run_to_completion(store.restore())
         return run_to_completion(store.hash(revision))
     finally:
-        pending.close()
+        write_buffer.close()
 
 
 def compute_store_hashes(backend: IBackend) -> tuple[int, int, int]:

@@ -16,7 +16,8 @@ from twistedetcd.server.identity.directories import IDENTITY_PATTERN
 
 async def reserve_place(request: PlaceRequest, context: LeaderContext) -> ChangeResponse:
     """Bind an unused place to the sender's directory on this member, or return why that is not possible."""
-    directories, _, notes = context.records
+    directories = context.records.directories
+    notes = context.records.notes
     place = member_at(context.cluster.members, request.peer_urls)
     if place is None or place.id != request.member_id or not IDENTITY_PATTERN.fullmatch(request.identity):
         return ChangeResponse(reason="it does not list that member at this peer URL")
