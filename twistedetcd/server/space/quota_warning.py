@@ -28,7 +28,9 @@ def quota_warnings(
     """
     if usage is None:
         return
-    live, history, sparse = (size / usage.quota_bytes for size in usage[1:])
+    live = usage.live_bytes / usage.quota_bytes
+    history = usage.history_bytes / usage.quota_bytes
+    sparse = usage.sparse_bytes / usage.quota_bytes
     used, of_quota = live + history + sparse, f"of the {format_megabytes(usage.quota_bytes)} quota"
     is_auto_compacted = will_compact and compacts_for_quota
     used_share_max = AUTO_COMPACTED_QUOTA_WARNING_SHARE if is_auto_compacted else QUOTA_WARNING_SHARE
