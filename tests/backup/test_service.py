@@ -384,6 +384,20 @@ class WarningTests(BackupCase):
         self.assertRegex(self.listed(), "the disk is full.*Check that the data directory")
         self.assertNotIn("target", self.listed())
 
+    @extended
+    def test_target_that_hangs_long_after_a_staging_error_is_blamed(self):
+        self.start()
+        with patch.object(environment, "require_free_space", side_effect=MemberError("the disk is full")):
+            self.backups._snapshot_scheduler._next_snapshot_time = 0
+            self.put(5)
+        self.put(20)
+        self.advance(1000)
+        self.put()
+        self.thread.holding = True
+        self.put(12)
+        self.thread.holding = False
+        self.assertRegex(self.listed(), "behind. Check that the target")
+
     def test_state_that_cannot_be_saved_blames_the_data_directory_and_not_the_target(self):
         self.start()
         with patch.object(writer, "replace_file", side_effect=OSError(errno.ENOENT, "gone")):

@@ -234,9 +234,11 @@ class BackupService(Service):
         else:
             return
         if self._is_up_to_date or has_first_upload_failed:
-            if self._clock.seconds() - self._last_error_time < INCIDENT_REMINDER_SECONDS:
+            # An old error says nothing about the cause, because a target that hangs raises no new one.
+            is_error_recent = self._clock.seconds() - self._last_error_time < INCIDENT_REMINDER_SECONDS
+            if is_error_recent:
                 problem += f"; the last error was: {self._last_error}"
-            if self._is_last_error_local:
+            if is_error_recent and self._is_last_error_local:
                 advice = "Check that the data directory is writable and has free space for a snapshot."
             else:
                 advice = "Check that the target is reachable, writable and has free space."
