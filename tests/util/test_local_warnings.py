@@ -3,6 +3,7 @@
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -46,12 +47,9 @@ class IgnoreWarningsLocallyTests(SynchronousTestCase):
             with ignore_warnings_locally():
                 self.assertFalse(self.is_reported())
 
-    def test_repeated_blocks_add_no_further_filter(self):
-        counts = set()
-        for _ in range(3):
-            with ignore_warnings_locally():
-                counts.add(len(warnings.filters))
-        self.assertEqual(1, len(counts))
+    def test_repeated_block_does_not_change_the_filters_that_another_thread_may_be_searching(self):
+        with ignore_warnings_locally(), patch("warnings.simplefilter") as change, ignore_warnings_locally():
+            change.assert_not_called()
 
     def test_exception_ends_the_block(self):
         with self.assertRaises(ValueError), ignore_warnings_locally():

@@ -28,6 +28,7 @@ class _LocallyIgnoredWarning(Warning, metaclass=_MatchesInsideBlock):
     """The category of every warning inside `ignore_warnings_locally`, and of no warning elsewhere."""
 
 
+_FILTER = ("ignore", None, _LocallyIgnoredWarning, None, 0)
 _filter_lock = RLock()
 """Moving the filter removes it for a moment, so only one thread may rely on it at a time."""
 
@@ -36,7 +37,9 @@ _filter_lock = RLock()
 def ignore_warnings_locally() -> Iterator[None]:
     """Ignore all warnings of the calling thread, even those that the application has turned into errors."""
     with _filter_lock:
-        warnings.simplefilter("ignore", _LocallyIgnoredWarning)  # adds the filter, or moves it to the front
+        # A thread that searches the filters while they change can miss one, so avoid needless changes.
+        if _FILTER not in warnings.filters[:1]:
+            warnings.simplefilter("ignore", _LocallyIgnoredWarning)  # adds it, or moves it to the front
         token = _MatchesInsideBlock.is_inside_block.set(True)
         try:
             yield
