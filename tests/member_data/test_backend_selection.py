@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 import sys
 from collections.abc import Callable
 from contextlib import closing
@@ -128,16 +129,19 @@ class SyncFailureTests(StoreDirectoryCase):
         self.assertLessEqual({"db.lmdb", "store-1"}, set(os.listdir(self.directory)))
         self.assertEqual([b"first"], self.keys())
 
-    def defragment_with_sigint(self, handler: Any) -> None:
-        """Defragment the store, while each sync is followed by a SIGINT for ``handler``."""
+    def defragment_with_sigint(self, handler: Any) -> int:
+        """Defragment the store with a SIGINT for ``handler`` after each sync, and return their number."""
+        synced = []
 
         def fsync(descriptor: int) -> None:
             FSYNC(descriptor)
+            synced.append(descriptor)
             signal.raise_signal(signal.SIGINT)
 
         self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, handler))
         with closing(open_backend("lmdb", self.directory)) as backend, syncing_with(fsync):
             defragment_offline(backend, ReplacementStore("lmdb", self.directory)).close()
+        return len(synced)
 
     def test_sigint_during_store_replacement_loses_no_data(self) -> None:
         self.defragment_with_sigint(signal.default_int_handler)
@@ -153,6 +157,13 @@ class SyncFailureTests(StoreDirectoryCase):
         handler.assert_called_once()
         self.assertIs(handler, signal.getsignal(signal.SIGINT))
         self.assertEqual([b"first"], self.keys())
+
+    def test_event_loop_sees_a_sigint_during_store_replacement_only_once(self) -> None:
+        reader, writer = map(self.enterContext, socket.socketpair())
+        writer.setblocking(False)
+        self.addCleanup(signal.set_wakeup_fd, signal.set_wakeup_fd(writer.fileno()))
+        sent_count = self.defragment_with_sigint(lambda *_: None)
+        self.assertEqual(sent_count, reader.recv(1000).count(signal.SIGINT))
 
     def test_defragmenting_a_memory_backend_does_not_touch_another_backends_files(self) -> None:
         backend = open_backend("memory", self.directory)

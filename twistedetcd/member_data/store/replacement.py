@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from threading import current_thread, main_thread
+from types import FrameType
 
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
 from twistedetcd.config.plugins import select_plugin
@@ -255,14 +256,18 @@ def _postponing_sigint() -> Iterator[None]:
     if current_thread() is not main_thread() or signal.getsignal(signal.SIGINT) is None:
         yield  # `None` is a handler that Python did not install, and could not restore.
         return
-    received: list[int] = []
-    previous_handler = signal.signal(signal.SIGINT, lambda number, _: received.append(number))
+    interrupted_frames: list[FrameType | None] = []
+    previous_handler = signal.signal(signal.SIGINT, lambda _, frame: interrupted_frames.append(frame))
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, previous_handler)
-        if received and previous_handler is not signal.default_int_handler:
-            signal.raise_signal(signal.SIGINT)
+        if interrupted_frames and previous_handler is not signal.default_int_handler:
+            if callable(previous_handler):
+                # Not a new signal: asyncio has already seen this one, through its wakeup descriptor.
+                previous_handler(signal.SIGINT, interrupted_frames[0])
+            else:
+                signal.raise_signal(signal.SIGINT)
 
 
 def activate_staged_store(directory: StoreDirectory) -> None:
