@@ -57,8 +57,9 @@ def deletion_warnings(deleted_path: str, client_urls: Sequence[str]) -> Iterator
         yield MemberWarning(
             WarningKind.DAMAGE,
             f"{deleted_path} was deleted, emptied or replaced, so this member cannot be restarted on this "
-            f"data. Keep the member running, and save a snapshot from it now with `{command}`. If the "
-            "cluster has other members and they are healthy, you can replace this member instead.",
+            f"data. Keep the member running, and save a snapshot from it now with `{command}`. If you "
+            "reach this member at another address, put that address into the command. If the cluster has "
+            "other members and they are healthy, you can replace this member instead.",
             subject="deleted",
         )
 
