@@ -2,7 +2,7 @@
 Replacements for the predicates of `os.path` that raise I/O errors.
 
 `os.path.exists` and its relatives return false whenever ``stat`` fails, and so do those of `pathlib` since
-Python 3.14.  A caller that takes an I/O error for "absent" goes on to create a second store, or to report a
+Python 3.14.  A caller that takes an I/O error for "absent" would then create a second store, or report a
 lost file as damage.  These functions return false only if the path leads nowhere, or if permission is denied.
 """
 
