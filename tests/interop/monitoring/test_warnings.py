@@ -104,10 +104,15 @@ class DeletionTests(SynchronousTestCase):
         shutil.rmtree(server.data.rename(server.directory / "deleted"))
         server.call(PUT, PutRequest(key=b"key", value=VALUE))
         wait_until(lambda: "was deleted" in server.log.read_text(), "the warning", server.log)
-        program, *arguments = re.findall(r"was deleted[^`]*`([^`]*)`", server.log.read_text())[0].split()
-        run = partial(subprocess.run, cwd=server.directory, env=ENVIRONMENT, capture_output=True, check=True)
-        run([script(program), f"--endpoints={server.endpoint}", *arguments])
-        dump = run([script("twistedetcdutl"), "dump", arguments[-1], "key"])
+        command = re.findall(r"was deleted[^`]*`([^`]*)`", server.log.read_text())[0]
+        operator_environment = {
+            **ENVIRONMENT,
+            "PATH": os.path.dirname(script("twistedetcdctl")),
+            "ETCDCTL_ENDPOINTS": ",".join([server.endpoint] * 3),
+        }
+        run = partial(subprocess.run, cwd=server.directory, capture_output=True, check=True)
+        run(command, shell=True, env=operator_environment)
+        dump = run([script("twistedetcdutl"), "dump", command.split()[-1], "key"], env=ENVIRONMENT)
         self.assertIn(VALUE, dump.stdout)
 
 
