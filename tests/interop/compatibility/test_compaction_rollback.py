@@ -62,6 +62,7 @@ class CompactionRollbackTests(ClusterCase):
 
         def continue_compaction():
             server.run()
+            wait_until(lambda: "cannot reach member" in server.log.read_text(), "its start", server.log)
             time.sleep(3)  # A member without a quorum opens no port that shows its progress.
             server.stop()
             return self.count_missing_records(server) > 0
