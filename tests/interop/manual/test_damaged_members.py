@@ -47,8 +47,9 @@ class DamagedMember(Operator):
         self.members.start()
         self.damaged = self.members["m1"]
         with self.connect("m1") as client:
-            eventually(lambda: client.put("key", VALUE), "a put")
-            self.revision = client.get("key").mod_revision
+            eventually(lambda: client.put("ready", ""), "a put")
+            # Not from a get, after which the member could serve the damaged record from its cache.
+            self.revision = client.put("key", VALUE)
 
     def wait_for_warning(self, phrase):
         """Wait for the warning that the manual recognizes by this phrase."""
@@ -56,7 +57,8 @@ class DamagedMember(Operator):
         wait_until(lambda: phrase in self.warnings(), "the warning", self.damaged.log)
 
     def delete_the_data(self):
-        shutil.rmtree(self.damaged.data / "member")
+        # Moved first, because a new member still creates and renames files, which would make rmtree fail.
+        shutil.rmtree((self.damaged.data / "member").rename(self.scratch / "deleted"))
         self.wait_for_warning("was deleted, emptied or replaced")
 
     def damage_a_value(self):
