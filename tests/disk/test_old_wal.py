@@ -13,7 +13,8 @@ from tests.tiers import extended
 from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LOCAL_FILES
-from twistedetcd.member_data.old_wal import ASIDE_NAME, is_wal_older_than_restore
+from twistedetcd.files.wal_directory import WAL_BEFORE_RESTORE_NAME, list_wal_files
+from twistedetcd.member_data.old_wal import is_wal_older_than_restore
 from twistedetcd.member_data.wal_reading import read_from_index
 from twistedetcd.member_data.wal_selection import raise_deferred_failure, select_wal
 from twistedetcd.raft.types import ConfState, Entry, HardState
@@ -75,13 +76,25 @@ class RestoreTests(PluginCase):
         with self.open_with_wal_dir() as disk:
             self.assertEqual(disk.consistent_index.index, disk.snapshot.index)
             self.assertEqual([], disk.recovered.entries)
-        old = select_wal(disk._config.wal, LOCAL_FILES, str(self.log / ASIDE_NAME))
+        old = select_wal(disk._config.wal, LOCAL_FILES, str(self.log / WAL_BEFORE_RESTORE_NAME))
         self.assertEqual(old_last_index, read_from_index(old, old_last_index).hard_state.commit)
         self.assertTrue((self.log / "lost+found").is_dir())
 
     def test_start_is_refused_with_a_command_that_keeps_the_old_wal(self):
         self.restore().close()
         self.check_refusal_and_remedy(old_last_index=9)
+
+    def test_wal_that_the_command_has_moved_aside_does_not_block_the_next_restore(self):
+        self.restore().close()
+        self.check_refusal_and_remedy(old_last_index=9)
+        shutil.rmtree(self.data)
+        for name in list_wal_files(LOCAL_FILES, str(self.log)):
+            os.remove(self.log / name)
+        utl("snapshot", "restore", self.root / "db", f"--data-dir={self.data}", f"--wal-dir={self.log}")
+        self.assertTrue(any(self.log.glob("*.wal")), "the restore was refused")
+        self.assertTrue(any((self.log / WAL_BEFORE_RESTORE_NAME).glob("*.wal")))
+        with self.open_with_wal_dir() as disk:
+            self.assertEqual(disk.consistent_index.index, disk.snapshot.index)
 
     def test_wal_of_a_plugin_is_refused_likewise(self):
         self.restore("sqlite").close()

@@ -19,7 +19,7 @@ from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.files.paths import is_directory
 from twistedetcd.files.small import replace_file
 from twistedetcd.files.store_directory import StoreDirectory
-from twistedetcd.files.wal_directory import OLD_WAL_NAME, list_wal_files, remove_wal_file
+from twistedetcd.files.wal_directory import is_kept_old_wal, list_wal_files, remove_wal_file
 from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
@@ -258,7 +258,7 @@ class DataDirectory:
                 stack.enter_context(self._create_and_lock_directory(wal, "wal-dir", self._wal_dir))
             staged._discard_staged_member()
             if is_wal_separate and any(
-                not one.name.startswith(OLD_WAL_NAME) for one in self._list_without_lost_found(wal)
+                not is_kept_old_wal(one.name) for one in self._list_without_lost_found(wal)
             ):
                 raise _directory_not_empty_error("wal-dir", self._wal_dir)
             stack.callback(staged._discard_staged_member)

@@ -27,12 +27,19 @@ Keeps the last replaced WAL; earlier ones get a number.  etcd would try to purge
 
 Only the operator deletes them, because a plugin's files cannot be told from others in the same directory.
 """
+WAL_BEFORE_RESTORE_NAME = ".wal-before-restore"
+"""Keeps the old WAL that would have undone a restore, once the operator has moved it aside."""
 _PARTIAL, _COMPLETE, _MOVING = ".new-wal-partial", ".new-wal-complete", ".new-wal-moving"
 
 
 def list_wal_files(files: IFiles, directory: str) -> list[str]:
     """Return the names in a WAL directory that belong to its WAL."""
     return [name for name in files.list(directory) if not name.startswith(".") and name != "lost+found"]
+
+
+def is_kept_old_wal(name: str) -> bool:
+    """Return whether a name in a WAL directory is that of an earlier WAL, which no member reads."""
+    return name.startswith((OLD_WAL_NAME, WAL_BEFORE_RESTORE_NAME))
 
 
 def remove_wal_file(files: IFiles, path: str) -> None:

@@ -15,12 +15,10 @@ from pathlib import Path
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import unused_path
+from twistedetcd.files.wal_directory import WAL_BEFORE_RESTORE_NAME
 from twistedetcd.member_data.wal_reading import read_snapshots
 from twistedetcd.member_data.wal_selection import claiming_wals
 from twistedetcd.util.logger import Logger
-
-ASIDE_NAME = ".wal-before-restore"
-"""Inside the WAL's directory, which may be a mount point.  A hidden name is not part of a WAL."""
 
 Snapshots = Collection[tuple[int, int]]
 """The index and term of each of some raft snapshots."""
@@ -82,7 +80,7 @@ def reject_wal_older_than_restore(
 def _describe_exchange(directory: DataDirectory, default: str) -> str:
     """Return the shell command that exchanges the WALs without overwriting a file."""
     chosen = os.path.realpath(directory.wal)
-    aside = os.path.basename(unused_path(directory.files, os.path.join(chosen, ASIDE_NAME)))
+    aside = os.path.basename(unused_path(directory.files, os.path.join(chosen, WAL_BEFORE_RESTORE_NAME)))
     kept_names = [".*", "lost+found"]
     if directory.is_inside_wal_directory:
         kept_names.append(Path(directory.member).resolve().relative_to(chosen).parts[0])
