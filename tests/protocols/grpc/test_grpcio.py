@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from twisted.internet import reactor as installed_reactor
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, DeferredQueue, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import blockingCallFromThread, deferToThread
 from twisted.trial.unittest import TestCase
@@ -73,7 +74,8 @@ class GrpcioTests(TestCase):
     def setUp(self) -> None:
         self.blocked = threading.Event()
         self.streams: list[StreamHandler] = []
-        self.cancelled: Deferred[None] = Deferred()
+        self.waiting_calls: list[Call] = []
+        self.cancellations: DeferredQueue[None] = DeferredQueue()
         self.factory = ClientPortFactory(
             reactor,
             Turn(reactor),
@@ -117,7 +119,8 @@ class GrpcioTests(TestCase):
         call.finish([(b"last-bin", b"\0\xff"), (b"last", b"words")])
 
     def wait(self, call: Call, body: bytes) -> None:
-        call.on_cancelled = lambda: self.cancelled.callback(None)
+        self.waiting_calls.append(call)
+        call.on_cancelled = lambda: self.cancellations.put(None)
 
     def streaming(self, kind: str) -> Callable[[Call], StreamHandler]:
         def begin(call: Call) -> StreamHandler:
@@ -301,11 +304,17 @@ class GrpcioTests(TestCase):
         self.factory.drain()
 
     async def test_expired_deadline_cancels_the_server_side_call(self) -> None:
-        code, _ = await self.failure(
-            lambda channel: channel.unary_unary("/test.Echo/Wait")(b"", timeout=0.05)
-        )
-        self.assertEqual(grpc.StatusCode.DEADLINE_EXCEEDED, code)
-        await self.cancelled
+
+        def wait(timeout_seconds: float, channel: Any) -> None:
+            channel.unary_unary("/test.Echo/Wait")(b"", timeout=timeout_seconds)
+
+        # On a busy machine, a short deadline expires before the call has reached the server.
+        timeout_seconds = 0.05
+        while not self.waiting_calls:
+            code, _ = await self.failure(partial(wait, timeout_seconds))
+            self.assertEqual(grpc.StatusCode.DEADLINE_EXCEEDED, code)
+            timeout_seconds *= 2
+        await self.cancellations.get()
 
     async def test_client_cancellation_cancels_the_server_side_stream(self) -> None:
 
