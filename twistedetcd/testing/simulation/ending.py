@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
+from twistedetcd.errors import CompactedError
 from twistedetcd.pb.rpc_pb2 import (
     HashKVRequest,
     HashKVResponse,
@@ -16,7 +17,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from twistedetcd.testing.checks import Change, Witness
+from twistedetcd.testing.checks import Change, Refused, Witness
 from twistedetcd.testing.simulation.caller import Caller
 from twistedetcd.testing.simulation.replacement import list_inactive_journals
 from twistedetcd.testing.simulation.voters import voter_mismatch
@@ -37,6 +38,10 @@ JOB_TIMEOUT_SECONDS = 20.0
 
 class UnreadableMemberError(Exception):
     """A member's data could not be read after all faults had ended."""
+
+
+class _HistoryCompactedError(UnreadableMemberError):
+    """A member refused a read because it had compacted the revision."""
 
 
 def check_membership(cluster: Cluster) -> None:
@@ -136,14 +141,32 @@ async def read_member_history(caller: Caller, machine: Machine, revision: int) -
         UnreadableMemberError: The member returned an error or timed out.
         ValueError: A revision is missing.
     """
+    compacted = await _read_compact_revision(caller, machine, revision)
+    while True:
+        try:
+            return await _read_history_since(caller, machine, compacted, revision)
+        except _HistoryCompactedError:
+            # An automatic compaction can arrive between the calls, even in an idle cluster.
+            latest_compacted = await _read_compact_revision(caller, machine, revision)
+            if latest_compacted <= compacted:
+                raise
+            compacted = latest_compacted
+
+
+async def _read_compact_revision(caller: Caller, machine: Machine, revision: int) -> int:
     hashed = await caller.ask(machine, HashKVRequest(revision=revision))
     if not isinstance(hashed, HashKVResponse):
         raise UnreadableMemberError(f"{machine.name}: HashKV failed: {hashed}")
-    compacted = hashed.compact_revision
+    return hashed.compact_revision
+
+
+async def _read_history_since(caller: Caller, machine: Machine, compacted: int, revision: int) -> Witness:
     base: list[KeyValue] = []
     if compacted > 1:
         request = RangeRequest(key=b"\0", range_end=b"\0", revision=compacted, serializable=True)
         found = await caller.ask(machine, request)
+        if found == Refused(CompactedError.code, CompactedError.message):
+            raise _HistoryCompactedError(f"{machine.name}: range refused at compact revision {compacted}")
         if not isinstance(found, RangeResponse):
             raise UnreadableMemberError(f"{machine.name}: range failed at revision {compacted}: {found}")
         base = list(found.kvs)
@@ -178,7 +201,13 @@ class _WatchEventReader:
     def _on_watch_response(self, message: bytes) -> None:
         response = WatchResponse.FromString(message)
         self._collected_events += response.events
-        if response.events and response.events[-1].kv.mod_revision >= self._target_revision:
+        if response.compact_revision:
+            self._timeout_timer.cancel()
+            self._watch_call.cancel()
+            self.events_deferred.errback(
+                _HistoryCompactedError(f"{self._machine.name}: watch refused after the compact revision")
+            )
+        elif response.events and response.events[-1].kv.mod_revision >= self._target_revision:
             self._timeout_timer.cancel()
             self._watch_call.cancel()
             self.events_deferred.callback(self._collected_events)
