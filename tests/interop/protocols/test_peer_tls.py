@@ -142,6 +142,25 @@ class CertificateTests(PeerCase):
         load.write_through(name)
         self.assert_undisturbed()
 
+    def check_revoked_member_is_not_dialed(self, transport: str) -> None:
+        members = self.create_cluster(flags=[f"--peer-transport={transport}"])
+        members.authority.revoke(str(members.authority.directory / "m3.crt"))
+        crl_file = members.authority.crl_file()
+        members["m3"].run()
+        for name in ("m1", "m2"):
+            members[name].run(f"--peer-crl-file={crl_file}")
+        for name in ("m1", "m2"):
+            members.wait_ready(name)
+        self.assertEqual("OK\n", members.etcdctl("put", "k", "v", endpoints=["m1"]).stdout)
+        self.wait_for_rejection("remote error: tls: bad certificate", "m3")
+        self.assertNotIn("ready to serve client", members["m3"].log.read_text())
+
+    def test_revoked_member_is_not_dialed_with_the_native_protocol(self) -> None:
+        self.check_revoked_member_is_not_dialed("auto")
+
+    def test_revoked_member_is_not_dialed_with_etcd_s_protocol(self) -> None:
+        self.check_revoked_member_is_not_dialed("rafthttp")
+
     def test_replaced_peer_certificates_are_used_without_a_restart(self) -> None:
         load = self.start_under_load()
         authority = self.members.authority

@@ -402,6 +402,11 @@ class ChainTests(TLSCase):
         path.write_bytes(first + end)
         self.assert_client_rejected(unknown_ca_error("CN=client"), self.client())
 
+    def test_dialer_rejects_a_revoked_intermediate_ca(self) -> None:
+        self.authority.revoke(self.intermediate.ca_file)
+        _, client = TLSHarness(self.server()).connect_client(self.client(crl_file=self.authority.crl_file()))
+        self.assertIn("revoked (certificate of CN=below)", client.reason)
+
     def test_revoked_intermediate_ca_is_rejected(self) -> None:
         self.authority.revoke(self.intermediate.ca_file)
         server, _ = TLSHarness(self.server(crl_file=self.authority.crl_file())).connect_client(self.client())
@@ -502,6 +507,24 @@ class FilesTests(TLSCase):
         self.authority.revoke(self.client_files[0])
         self.authority.crl_file()
         refused, _ = TLSHarness(server).connect_client(self.client())
+        self.assertRegex(refused.reason, REVOKED)
+
+    def test_dialer_rejects_a_server_as_soon_as_its_crl_lists_it(self) -> None:
+        client = self.client(crl_file=self.authority.crl_file())
+        self.assert_connected(TLSHarness(self.server()).connect_client(client))
+        self.authority.revoke(self.server_files[0])
+        self.authority.crl_file()
+        _, refused = TLSHarness(self.server()).connect_client(client)
+        self.assertIn("revoked (certificate of CN=server)", refused.reason)
+
+    def test_serial_number_in_another_issuer_s_crl_rejects_a_client_but_no_server(self) -> None:
+        other = Authority(self.mktemp(), "other")
+        other.revoke(self.server_files[0])
+        other.revoke(self.client_files[0])
+        self.assert_connected(
+            TLSHarness(self.server()).connect_client(self.client(crl_file=other.crl_file()))
+        )
+        refused, _ = TLSHarness(self.server(crl_file=other.crl_file())).connect_client(self.client())
         self.assertRegex(refused.reason, REVOKED)
 
     def test_replaced_ca_file_applies_on_both_sides_without_a_restart(self) -> None:

@@ -107,8 +107,11 @@ class CertificateRules:
         leaf = chain[0]
         if violation := find_violation(chain, self.is_client):
             return _reject(leaf, f"{_FAILED}x509: {violation}")
+        # etcd looks up a client's serial number in every CA's list, and does not look up a server's.  So a
+        # healthy server may share its number with another CA's revoked certificate.
+        is_revoked = self.revoked.revokes_presented if self.is_client else self.revoked.is_revoked_by_issuer
         for certificate in (leaf, *chain[1:-1]):
-            if self.revoked.revokes_presented(certificate):
+            if is_revoked(certificate):
                 return _reject_revoked(certificate)
         if self.revoked.revokes_trusted(chain[-1]):
             return _reject_revoked(chain[-1])
@@ -242,7 +245,7 @@ class ChainVerifier:
             certificate = Certificate.from_openssl(presented)
         except ValueError as error:
             return self._accept(chain._replace(deviation=f"an unused certificate is malformed: {error}"))
-        if self._rules.revoked.revokes_presented(certificate):
+        if self._rules.is_client and self._rules.revoked.revokes_presented(certificate):
             return _reject_revoked(certificate)
         if chain.deviation or any(certificate.encoded == one.encoded for one in chain.certificates):
             return None

@@ -37,6 +37,13 @@ class RevocationLists:
         """Return whether any list has the serial number of a certificate that a peer sent, as etcd does."""
         return any(certificate.serial_number in serials for serials in self._serials_by_issuer.values())
 
+    def is_revoked_by_issuer(self, certificate: Certificate) -> bool:
+        """Return whether a list of the certificate's own issuer has its serial number."""
+        if not self.revokes_presented(certificate):
+            return False  # the usual case, in which the issuer's name need not be parsed
+        serials = self._serials_by_issuer.get(comparable_name(certificate.issuer), ())
+        return certificate.serial_number in serials
+
     def revokes_trusted(self, ca: Certificate) -> bool:
         """
         Return whether a list of its own issuer revokes a certificate of the CA file.
@@ -44,6 +51,4 @@ class RevocationLists:
         Each CA numbers its certificates by itself, so its first client often shares its serial number.  For
         the same reason, a root's number in the root's own list means a client.
         """
-        if ca.is_self_issued:
-            return False
-        return ca.serial_number in self._serials_by_issuer.get(comparable_name(ca.issuer), ())
+        return not ca.is_self_issued and self.is_revoked_by_issuer(ca)
