@@ -212,6 +212,17 @@ class ProcedureTests(ShellCase):
             steps += quiet(f"until {answers}; do kill -0 $! || exit; sleep 0.2; done", "kill $!; wait")
         self.check([*steps, *quiet("grep -r berkeleydb berkeley.etcd")])
 
+    def test_sample_configuration_refuses_writes_from_other_origins(self) -> None:
+        post = """curl -s -o body -w '%{http_code}\\n' -d '{"key":"aw=="}' http://127.0.0.1:2379/v3/kv/put"""
+        self.check(
+            [
+                save("etcd.yaml", (DOCS.parent / "examples/etcd.yaml").read_text()),
+                ("twistedetcd --config-file=etcd.yaml 2> member.log &", ""),
+                *quiet(f"until {post} | grep 200; do kill -0 $! || exit; sleep 0.2; done"),
+                (f"{post} -H 'Origin: http://other.example'", "403\n"),
+            ]
+        )
+
     def test_readme_runs_tests_and_conformance_suites_with_trial_and_pytest(self) -> None:
         [suite] = [one for one in programs("../README.md") if "BackendKit" in one]
         self.assertEqual(["trial ./test_mine.py", "trial twistedetcd"], readme_commands("trial "))
