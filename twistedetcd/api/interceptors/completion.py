@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partialmethod
 from typing import Any, TypeAlias
 
+from google.protobuf.message import Message
 from twisted.internet.interfaces import IReactorTime
 
 from twistedetcd.errors import Code
@@ -32,6 +33,12 @@ def call_observer_safely(observer: Callable[..., object], *arguments: Any) -> No
         _log.failure("call interceptor failed; the call continues")
 
 
+def report_rejection(call: ServerCall, request: Message, code: Code) -> None:
+    """Notify a stream's interceptors of a rejected request that the stream's final status will not show."""
+    if isinstance(call, _CallProxy):
+        call.on_rejection(request, code)
+
+
 class _CallProxy:
     """Forwards attributes to a call, including those that handlers set."""
 
@@ -40,6 +47,10 @@ class _CallProxy:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._call, name)
+
+    def on_rejection(self, request: Message, code: Code) -> None:
+        """Pass a `report_rejection` on to the next interceptor."""
+        report_rejection(self._call, request, code)
 
     @property
     def again(self) -> Callable[[], object] | None:
@@ -67,12 +78,25 @@ class EndingCall(_CallProxy):
         ended: Called once with the status code and the start of a unary response.  If it raises,
             the exception is logged and the response is still sent.
         whole: Whether ``ended`` needs all of a response that is sent in parts.
+        rejected: Called with the request and the status code of each `report_rejection`.
     """
 
-    def __init__(self, call: ServerCall, ended: CompletionCallback, whole: bool = False) -> None:
+    def __init__(
+        self,
+        call: ServerCall,
+        ended: CompletionCallback,
+        whole: bool = False,
+        rejected: Callable[[Message, Code], None] | None = None,
+    ) -> None:
         super().__init__(call)
         self._needs_whole_response = whole
         self._on_ended: CompletionCallback | None = ended
+        self._rejected = rejected
+
+    def on_rejection(self, request: Message, code: Code) -> None:
+        if self._rejected is not None:
+            call_observer_safely(self._rejected, request, code)
+        super().on_rejection(request, code)
 
     def end(self, code: Code, answer: bytes = b"") -> None:
         """Report the call's completion, at most once."""
