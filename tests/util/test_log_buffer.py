@@ -144,6 +144,24 @@ class DestinationTests(SynchronousTestCase):
         with open(path) as file:
             self.assertEqual([{"dropped_records": 1}, "written"], [json.loads(line) for line in file])
 
+    def test_new_audit_log_is_private_and_an_existing_one_keeps_its_mode(self):
+        audit.AuditFile(path := self.mktemp()).close()
+        self.assertEqual(0o600, os.stat(path).st_mode & 0o777)
+        os.chmod(path, 0o640)
+        audit.AuditFile(path).close()
+        self.assertEqual(0o640, os.stat(path).st_mode & 0o777)
+
+    def test_audit_log_continues_at_the_start_of_a_truncated_file(self):
+        self.patch(audit, "CLOSE_TIMEOUT_SECONDS", TIMEOUT_SECONDS)
+        log = audit.AuditFile(path := self.mktemp())
+        log.write("rotated\n")
+        log._log_buffer.flush(TIMEOUT_SECONDS)
+        os.truncate(path, 0)
+        log.write("new\n")
+        log.close()
+        with open(path) as file:
+            self.assertEqual("new\n", file.read())
+
     def test_every_audit_record_is_written_or_marked_as_dropped(self):
         """The audit log is a FIFO that is read only later."""
         self.patch(log_buffer, "BUFFER_BYTES_MAX", 10_000)

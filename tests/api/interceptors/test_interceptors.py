@@ -10,20 +10,25 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from tests.api.calls import APICase, FakeStream
+from tests.api.security.test_guards import GuardCase
 from tests.logs import captured_logs
 from tests.tiers import extended
+from twistedetcd.api.interceptors import audit, rate_limit
 from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
-from twistedetcd.api.interceptors.rate_limit import UserLimits
+from twistedetcd.api.interceptors.rate_limit import TOTAL_LOGIN_ALLOWANCES, UserLimits
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.tokens import SimpleTokens
+from twistedetcd.auth.caller import NAME_BYTES_MAX
 from twistedetcd.errors import BackendError, Code
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.auth_pb2 import Permission
 from twistedetcd.protocols.grpc.server import Method
 
 KV = "/etcdserverpb.KV/"
+MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
 WATCH = b"/etcdserverpb.Watch/Watch"
 
 
@@ -49,7 +54,9 @@ class InterceptorCase(APICase):
         """Rebuild the method table with these interceptors."""
         for interceptor in interceptors:
             verifyObject(ICallLink, interceptor)
-        self.methods = methods(self.member, 128, identity=self.identity, links=interceptors)
+        self.methods = methods(
+            self.member, 128, allow_membership_changes=True, identity=self.identity, links=interceptors
+        )
 
 
 class CallTimesTests(InterceptorCase):
@@ -206,6 +213,31 @@ class AuditTests(InterceptorCase):
             (self.last_record()["request"], self.last_record()["result"]),
         )
 
+    def test_long_keys_and_names_are_cut_at_1024_bytes_and_marked(self) -> None:
+        login = "/etcdserverpb.Auth/Authenticate"
+        for path, request, expected in (
+            (KV + "Range", pb.RangeRequest(key=b"k" * 1024), {"key": "k" * 1024}),
+            (KV + "Range", pb.RangeRequest(key=b"\xff" * 1025), {"key": r"\xff" * 1024 + r"\..."}),
+            (login, pb.AuthenticateRequest(name="n" + "é" * 512), {"name": "n" + "é" * 511 + r"\..."}),
+            (MEMBER_ADD, pb.MemberAddRequest(peerURLs=["u"] * 2000), {"peerURLs": "u," * 512 + r"\..."}),
+        ):
+            self.begin(path, request)
+            self.running.end_turn()
+            self.assertEqual([expected], self.last_record()["request"])
+
+    def test_audit_line_says_what_a_change_of_the_cluster_asked_for(self) -> None:
+        maintenance = "/etcdserverpb.Maintenance/"
+        learner = pb.MemberAddRequest(peerURLs=["http://a:1", "http://b:1"], isLearner=True)
+        for path, request, expected in (
+            (MEMBER_ADD, learner, {"peerURLs": "http://a:1,http://b:1", "isLearner": True}),
+            (maintenance + "MoveLeader", pb.MoveLeaderRequest(targetID=9), {"targetID": 9}),
+            (maintenance + "Alarm", pb.AlarmRequest(action="ACTIVATE", alarm=1), {"action": 1, "alarm": 1}),
+            (maintenance + "Alarm", pb.AlarmRequest(action="DEACTIVATE", alarm=1), {"action": 2, "alarm": 1}),
+        ):
+            self.begin(path, request)
+            self.running.pump(0.2)
+            self.assertEqual([expected], self.last_record()["request"])
+
     def test_full_audit_disk_drops_lines_but_clients_are_still_served(self) -> None:
         self.lines.full = True
         for _ in range(3):
@@ -214,6 +246,82 @@ class AuditTests(InterceptorCase):
         self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
         self.assertEqual(1, len(self.lines))
         self.assertEqual([], self.flushLoggedErrors(BackendError))
+
+
+class AuditedAccessTests(GuardCase):
+    """The audit log of a member with authentication, which also writes the records to its debug log."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.records: list[Any] = []
+        now = self.running.clock.seconds
+        self.serve(*(Audit(take, self.identity, now, now) for take in (self.records.append, in_debug_log)))
+
+    def test_user_is_named_if_the_login_is_applied_late_and_the_token_ends_before_the_call(self) -> None:
+        watch = self.start(WATCH.decode(), b"late")
+        self.start(KV + "Range", b"late")
+        self.start("/etcdserverpb.Auth/AuthDisable", b"late")
+        self.auth.sessions.begin("late", "root")
+        self.running.pump(0.2)
+        watch.receiver.cancelled()
+        self.assertFalse(self.auth.enabled)
+        self.assertEqual(["root"] * 3, [record["user"] for record in self.records])
+
+    def test_rejected_watches_are_listed_up_to_the_limit(self) -> None:
+        self.patch(audit, "SUMMARY_ENTRIES_MAX", 2)
+        self.auth.grant_permission("ann", Permission(key=b"k"))
+        watch = self.start(WATCH.decode(), b"ann")
+        for key in (b"a", b"b", b"c"):
+            watch.receiver.message_received(pb.WatchRequest(create_request={"key": key}).SerializeToString())
+            self.running.end_turn()
+        watch.receiver.cancelled()
+        [record] = self.records
+        self.assertEqual("CANCELLED", record["result"])
+        self.assertEqual([{"key": key, "result": "PERMISSION_DENIED"} for key in "ab"], record["rejected"])
+
+    def test_rejected_observer_is_recorded_although_its_status_is_ok(self) -> None:
+        self.start("/v3electionpb.Election/Observe", b"ann")
+        self.running.end_turn()
+        [record] = self.records
+        self.assertEqual("OK", record["result"])
+        self.assertEqual([{"name": "k", "result": "PERMISSION_DENIED"}], record["rejected"])
+
+
+class LoginLimitTests(GuardCase):
+    """Each allowance is one request per second."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.limits = UserLimits(1, self.identity, self.running.clock.seconds)
+        self.serve(self.limits)
+
+    def admits_login(self, name: str) -> bool:
+        return self.start("/etcdserverpb.Auth/Authenticate", name=name).status is None
+
+    def test_login_shares_no_allowance_with_invalid_tokens_or_its_user_s_requests(self) -> None:
+        for token in (b"expired", b"root"):
+            self.start(KV + "Range", token)
+            self.assertEqual(Code.RESOURCE_EXHAUSTED, self.start(KV + "Range", token).status[0])
+        self.assertTrue(self.admits_login("root"))
+        self.assertTrue(self.admits_login("ann"))
+        self.assertIsNone(self.start(KV + "Range", b"ann").status)
+
+    def test_retried_login_blocks_no_other_name(self) -> None:
+        self.assertEqual(1, sum(self.admits_login("ann") for _ in range(100)))
+        self.assertTrue(self.admits_login("root"))
+
+    def test_logins_of_many_names_are_limited_in_total_and_in_memory(self) -> None:
+        buckets_max = 2 * TOTAL_LOGIN_ALLOWANCES
+        self.patch(rate_limit, "BUCKETS_MAX", buckets_max)
+        for second in range(4):
+            admitted = sum(self.admits_login(f"{second} {number}" + "n" * 1000) for number in range(30))
+            self.assertEqual(TOTAL_LOGIN_ALLOWANCES, admitted)
+            names = "".join(self.limits._logins._buckets_by_name)
+            self.assertLessEqual(len(names), buckets_max * NAME_BYTES_MAX)
+            self.running.pump(1.1)
+
+    def test_malformed_login_reaches_its_handler(self) -> None:
+        self.assertEqual(Code.INTERNAL, self.refused("/etcdserverpb.Auth/Authenticate", b"\xff")[0])
 
 
 class RateLimitTests(InterceptorCase):

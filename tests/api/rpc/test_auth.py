@@ -96,6 +96,17 @@ class LoginTests(LoginCase):
             code, _ = self.refused(PUT, pb.PutRequest(key=b"k"), (b"token", value))
             self.assertEqual(Code.UNAUTHENTICATED, code)
 
+    def test_failed_logins_lock_no_account(self) -> None:
+        wrong = pb.AuthenticateRequest(name="root", password="wrong")
+        for _ in range(20):
+            self.assertEqual(AUTH_FAILED, self.refused(AUTH + "Authenticate", wrong))
+        self.call(PUT, pb.PutRequest(key=b"k"), pb.PutResponse, (b"token", self.log_in()))
+
+    def test_long_name_of_a_failed_login_is_cut_in_the_log(self) -> None:
+        with captured_logs() as events:
+            self.refused(AUTH + "Authenticate", pb.AuthenticateRequest(name="n" * 5000))
+        self.assertEqual(["n" * 1024 + r"\..."], [event["user"] for event in events if "user" in event])
+
     def test_failed_login_costs_one_hash_whether_or_not_the_user_exists(self) -> None:
         """This prevents user enumeration by timing."""
         self.call(

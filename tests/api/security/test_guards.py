@@ -38,7 +38,7 @@ REQUESTS = {
 """Valid requests by method name; an empty request is used for the other methods."""
 
 
-class GuardTests(APICase):
+class GuardCase(APICase):
     """A member with authentication, a leased key, root, and a user whose role has no permissions."""
 
     def setUp(self):
@@ -90,6 +90,8 @@ class GuardTests(APICase):
             self.assertIn(reason, str(call.status), path)
         self.assertEqual((None, [], 0), (call.replied, messages, self.member.streams.count("lasting")), path)
 
+
+class GuardTests(GuardCase):
     def test_caller_without_a_valid_token_can_neither_read_nor_propose(self):
         index = self.member.applied_index
         for token, reason in ((None, "user name is empty"), (b"wrong", "invalid auth token")):
@@ -118,6 +120,7 @@ class GuardTests(APICase):
     def test_rate_limit_covers_all_methods_except_lease_compact_and_alarm(self):
         self.serve(UserLimits(1, self.identity, lambda: 0.0))
         self.start(KV + "Range", b"ann")
+        self.start("/etcdserverpb.Auth/Authenticate")
         for path, known in METHODS.items():
             limited = self.start(path, b"ann").status == (Code.RESOURCE_EXHAUSTED, TooManyOfUserError.message)
             self.assertEqual(not known.name.startswith(("Lease", "Compact", "Alarm")), limited, path)

@@ -4,6 +4,7 @@ import json
 import ssl
 from contextlib import closing
 from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
 
 from tests.certificates import Authority
 from tests.interop.clusters import ClusterCase
@@ -116,6 +117,20 @@ class RouteTests(ClusterCase):
             self.assertEqual(405, self.request("GET", path)[0])
         for number in ("", "x", -1, 1 << 64):
             self.assertEqual(404, self.request("POST", f"/members/promote/{number}")[0])
+
+    def test_forwarded_promotion_refuses_a_jwt_from_before_a_change_of_password(self):
+        secret = Path(self.mktemp()).absolute()
+        secret.write_text("s" * 32)
+        self.start(f"--auth-token=jwt,sign-method=HS256,priv-key={secret}", "--bcrypt-cost=4")
+        path = f"/members/promote/{self.members.id('m1')}"
+        for command in ("user add root:pw", "user add ann:pw", "user grant-role ann root", "auth enable"):
+            self.assertEqual(0, self.members.etcdctl(*command.split()).returncode)
+        login = AuthenticateRequest(name="ann", password="pw")
+        headers = {"Authorization": self.members.call_any("/etcdserverpb.Auth/Authenticate", login).token}
+        self.assertIn(b"can only promote a learner", self.request("POST", path, headers=headers)[1])
+        for command in ("user delete ann", "user add ann:new", "user grant-role ann root"):
+            self.assertEqual(0, self.members.etcdctl("--user=root:pw", *command.split()).returncode)
+        self.assertIn(b"revision of auth store is old", self.request("POST", path, headers=headers)[1])
 
     def test_forwarded_promotion_needs_a_root_token(self):
         self.start()
