@@ -276,6 +276,14 @@ class ConversionTests(UtlCase):
 class WALCommandTests(UtlCase):
     """``wal verify`` and ``wal dump``."""
 
+    @inlineCallbacks
+    def test_wal_dump_prints_long_keys_whole(self) -> Any:
+        key = "k" * 2000
+        etcd = yield self.start_member(self.directory)
+        yield put(etcd, key.encode(), b"v")
+        yield etcd.stopService()
+        self.assertIn(f'"{key}"', self.run_successfully("wal", "dump", self.directory))
+
     def test_wal_dump_omits_values_and_verify_reports_the_corrupt_offset(self) -> None:
         wal = os.path.join(self.directory, "member", "wal")
         self.assertRegex(

@@ -71,14 +71,18 @@ def with_writes(steps: list[Step]) -> list[Step]:
     return [one for step in steps for one in (step, *quiet("await_write"))]
 
 
-def start_cluster() -> list[Step]:
+def start_cluster(more_settings: str = "", more_files: str = "") -> list[Step]:
     *create, _, endpoints, credentials, health, _ = commands_of("auto-cluster.md", "Setting up")
     [settings] = re.findall(r"(?s)```ini\n(.*?) *```", section(DOCS / "auto-cluster.md", "Setting up"))
     own, shared = localize(settings).split("\n\n")
     steps = quiet(FUNCTIONS, *create, "mkdir backups client", "cp ca.pem root.pem root.key client")
     for host in HOSTS:
-        steps += quiet(f"mkdir -p {host}/etc", f"cp ca.pem root-password {host}.pem {host}.key {host}/etc")
-        steps.append(save(f"{host}/settings", f"{for_host(host, own)}\n{shared}{LOCAL_SETTINGS}"))
+        steps += quiet(
+            f"mkdir -p {host}/etc", f"cp ca.pem root-password {host}.pem {host}.key {more_files} {host}/etc"
+        )
+        steps.append(
+            save(f"{host}/settings", f"{for_host(host, own)}\n{shared}{LOCAL_SETTINGS}{more_settings}")
+        )
         steps += on(host, "launch")
     for host in HOSTS:
         steps += on(host, "ready")

@@ -118,7 +118,7 @@ class RouteTests(ClusterCase):
         for number in ("", "x", -1, 1 << 64):
             self.assertEqual(404, self.request("POST", f"/members/promote/{number}")[0])
 
-    def test_forwarded_promotion_refuses_a_jwt_from_before_a_change_of_password(self):
+    def test_forwarded_promotion_refuses_a_jwt_from_before_its_user_was_created_again(self):
         secret = Path(self.mktemp()).absolute()
         secret.write_text("s" * 32)
         self.start(f"--auth-token=jwt,sign-method=HS256,priv-key={secret}", "--bcrypt-cost=4")
