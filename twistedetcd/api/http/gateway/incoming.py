@@ -219,6 +219,7 @@ class RequestBodyDecoder:
     def _serve_single_request(self, message: bytes) -> None:
         """Serve a call that has one request."""
         if self._grpc_method.unary is not None:
+            self._json_call.request_bytes = len(message)
             self._grpc_method.unary(self._json_call, message)
             return
         assert self._grpc_method.stream is not None, "a method needs a unary or a stream handler"

@@ -14,6 +14,7 @@ from twistedetcd.api.http.gateway.call import JSONCall, grpc_request_from_metada
 from twistedetcd.api.http.gateway.incoming import RequestBodyDecoder, RequestLimits
 from twistedetcd.api.http.gateway.mapping import encode_compact_json
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
+from twistedetcd.api.http.gateway.stream_lines import StreamLineEncoder
 from twistedetcd.api.http.page import Page, error
 from twistedetcd.api.large_requests import LargeRequests
 from twistedetcd.errors import Code
@@ -59,6 +60,7 @@ class Gateway(Page):
         self._grpc_methods = methods
         self._counters = counters or CallCounters()
         self._uses_client_cert_auth = certificates
+        self._line_encoder = StreamLineEncoder()
         self.body_bytes_max = 2 * message_bytes_max
         self._limits = RequestLimits(
             message_bytes_max,
@@ -124,7 +126,7 @@ class Gateway(Page):
             request,
             grpc_request_from_metadata(_metadata_from_http_headers(request, method_path), self._counters),
             spec.response,
-            spec.server_streaming,
+            self._line_encoder if spec.server_streaming else None,
             self._member.continue_long_read,
             self._counters,
         )
@@ -161,7 +163,7 @@ class Gateway(Page):
                 http_request,
                 grpc_request,
                 spec.response,
-                False,
+                None,
                 self._member.continue_long_read,
                 self._counters,
             )
