@@ -1,5 +1,7 @@
 """A read that waits for memory or for its turn needs the same credentials as a write that waits."""
 
+from twisted.internet.task import Clock
+
 from tests.api.security.test_waits import HOLDER, HOLDER_KEY, SignedTokenCase, WaitCase
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import AuthOldRevisionError, InvalidAuthTokenError, PermissionDeniedError
@@ -16,6 +18,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX
 from twistedetcd.util import work
+from twistedetcd.util.turn_share import SHARE_SECONDS, TurnShare
 
 LARGE_KEY = b"n/large"
 SPAN = RangeRequest(key=b"n/", range_end=b"n0")
@@ -81,6 +84,31 @@ class WaitingReadRules:
         call.replied = None
         self.auth.change_password("ann", b"other")
         self.assertEqual([self.revoked_token_error.message], self.repeat([call]))
+
+    def errors_after_waiting_for_a_turn(self, change_users):
+        """Change the users while each kind of list waits for its first slice; return the error messages."""
+        header, turns = (b"token", self.log_in().encode()), Clock()
+        self.member.read_share = TurnShare(turns)
+        self.member.read_share.spend(SHARE_SECONDS)
+        *calls, _browse = [self.begin(path, request, header) for path, request in READS]
+        self.run_turns()
+        gets, lists = calls[:2], calls[2:]
+        self.assertEqual(gets, [call for call in calls if call.replied or call.status])
+        change_users()
+        turns.advance(0)
+        return {None if call.replied else call.status[1] for call in lists}
+
+    def test_list_that_waits_for_a_turn_outlives_changes_of_other_users(self):
+        errors = self.errors_after_waiting_for_a_turn(lambda: self.auth.add_user("bob", b"hash", False))
+        self.assertEqual({None}, errors)
+
+    def test_list_that_waits_for_a_turn_is_refused_after_its_permission_was_withdrawn(self):
+        errors = self.errors_after_waiting_for_a_turn(lambda: self.permit(Permission.WRITE))
+        self.assertEqual({PermissionDeniedError.message}, errors)
+
+    def test_list_that_waits_for_a_turn_is_refused_after_its_password_has_changed(self):
+        errors = self.errors_after_waiting_for_a_turn(lambda: self.auth.change_password("ann", b"other"))
+        self.assertEqual({self.revoked_token_error.message}, errors)
 
     def begin_long_reads(self):
         """Start more reads of several slices than one connection may run at once."""

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred
 from twistedetcd.api.security.access import Access, Recheck, check_authenticated
+from twistedetcd.api.sliced_reads import serve_sliced_read
 from twistedetcd.apply.permissions import READ
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import RequestTooLargeError
