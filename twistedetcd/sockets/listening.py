@@ -35,6 +35,7 @@ def wrap_in_tls(
     factory: IProtocolFactory,
     options: TLSOptions | None,
     refused: Callable[[str, str], None],
+    factory_class: type[SecureFactory] = SecureFactory,
 ) -> IProtocolFactory | None:
     """
     Wrap a protocol factory in TLS.
@@ -44,6 +45,7 @@ def wrap_in_tls(
         factory: Serves the decrypted connections.
         options: The TLS options, if any.
         refused: Called with the address and reason of a rejected connection; see `SecureFactory`.
+        factory_class: The class of the result.
 
     Returns:
         The TLS factory, or ``None`` if no certificate is configured.
@@ -58,7 +60,7 @@ def wrap_in_tls(
         server.load()
     except TLSFileError as error:
         raise MemberError(str(error)) from error
-    return SecureFactory(server, factory, refused, reactor)
+    return factory_class(server, factory, refused, reactor)
 
 
 def log_rejected_connection(log: Logger, endpoint: str, address: str, reason: str) -> None:
