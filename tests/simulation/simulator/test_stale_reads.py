@@ -26,6 +26,7 @@ FAULT_AND_FIRST_SEED = {
     "shortcut-among-five": ("failover", 1),
     "before-apply": ("delay", 1),
     "one-entry-early": ("delay", 1),
+    "postponed-read": ("delay", 2),
     "deposed-renewal": ("failover", 1),
     "renewal-among-five": ("failover", 1),
 }
