@@ -1,0 +1,14 @@
+"""Every crowd of the benchmark runs against real members."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from benchmarks import crowds
+from benchmarks.harness.programs import our_program
+from tests.tiers import if_long
+
+
+@if_long
+class CrowdTests(SynchronousTestCase):
+    def test_small_crowd_of_each_kind_disturbs_nothing(self):
+        for name, case in crowds.CASES.items():
+            self.assertFalse(crowds.measure(our_program(""), case._replace(size=5)).was_disturbed, name)
