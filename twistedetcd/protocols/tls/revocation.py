@@ -38,7 +38,12 @@ class RevocationLists:
         return any(certificate.serial_number in serials for serials in self._serials_by_issuer.values())
 
     def is_revoked_by_issuer(self, certificate: Certificate) -> bool:
-        """Return whether a list of the certificate's own issuer has its serial number."""
+        """
+        Return whether a list of the certificate's own issuer has its serial number.
+
+        The issuer is identified by its name (RFC 5280, 4.1.2.2).  A CA with a new key can therefore still
+        revoke the certificates of its old key.
+        """
         if not self.revokes_presented(certificate):
             return False  # the usual case, in which the issuer's name need not be parsed
         serials = self._serials_by_issuer.get(comparable_name(certificate.issuer), ())
