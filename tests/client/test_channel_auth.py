@@ -20,7 +20,7 @@ from twistedetcd.errors import (
     TooManyRequestsError,
     UserEmptyError,
 )
-from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
+from twistedetcd.pb.rpc_pb2 import AuthenticateResponse, AuthUserChangePasswordRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.tls.contexts import TLSOptions
@@ -57,6 +57,28 @@ class LoginTests(ChannelCase):
             self.handlers[PUT_PATH] = failing_with(*[rejection] * 99)
             self.error_of(self.call(), type(rejection))
             self.assertLessEqual(self.logins - before, LOGINS_PER_CALL_MAX + 2)
+
+    def test_login_uses_a_new_password_only_after_the_client_has_changed_its_own(self) -> None:
+        path = "/etcdserverpb.Auth/UserChangePassword"
+        self.handlers[AUTHENTICATE] = lambda call, request: call.reply(
+            AuthenticateResponse(token=request.password).SerializeToString()
+        )
+
+        def change(**fields: str) -> Any:
+            return self.channel.call(path, AuthUserChangePasswordRequest(**fields))
+
+        def password_of_next_login() -> bytes:
+            self.handlers[PUT_PATH] = failing_with(AuthOldRevisionError())
+            self.response_of(self.call())
+            return self.tokens[-1]
+
+        self.handlers[path] = failing_with(AuthFailedError())
+        self.error_of(change(name="u", password="refused"), AuthFailedError)
+        self.response_of(change(name="other", password="theirs"))
+        self.response_of(change(name="u", hashedPassword="hash"))
+        self.assertEqual(b"p", password_of_next_login())
+        self.response_of(change(name="u", password="new"))
+        self.assertEqual(b"new", password_of_next_login())
 
     def test_rpcs_carry_no_token_when_authentication_is_disabled(self) -> None:
         self.handlers[AUTHENTICATE] = failing_with(AuthNotEnabledError())

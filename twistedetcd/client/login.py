@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from twistedetcd.client.connection import Connection
 
 AUTHENTICATE_RPC_PATH = "/etcdserverpb.Auth/Authenticate"
+CHANGE_PASSWORD_RPC_PATH = "/etcdserverpb.Auth/UserChangePassword"
 _NO_RESPONSE_STATUS_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
@@ -45,6 +46,11 @@ class PasswordAuthenticator:
         """Discard a stale auth token, unless it has already been replaced."""
         if self.has_password and token == self.token:
             self.token = None
+
+    def on_password_changed(self, user: str, password: str) -> None:
+        """Use ``password`` for later logins if ``user`` is ours.  It is empty if only its hash is known."""
+        if password and user == self._authenticate_request.name:
+            self._authenticate_request = AuthenticateRequest(name=user, password=password)
 
     def log_in(self, connection: Connection, seconds: float) -> Deferred[None]:
         """
