@@ -75,6 +75,17 @@ class DefragmentationTests(ServiceCase):
         yield etcd.member.defragmentation.run()
         self.assertLess(etcd.member.write_buffer.size_bytes(), 1_000_000)
 
+    @extended
+    @inlineCallbacks
+    def test_defragmentation_does_not_copy_records_whose_removal_is_still_buffered(self) -> Any:
+        etcd = yield self.started("--backend-batch-interval=1h")
+        for _ in range(20):
+            yield put(etcd, b"k", b"v" * 50_000)
+        yield etcd.member.committer.flush()
+        yield propose(etcd, "compaction", CompactionRequest(revision=21))
+        yield etcd.member.defragmentation.run()
+        self.assertLess(etcd.member.write_buffer.size_bytes(), 500_000)
+
     @inlineCallbacks
     def test_limited_address_space_lowers_the_quota_and_allows_defragmentation(self) -> Any:
         with mock.patch.multiple(

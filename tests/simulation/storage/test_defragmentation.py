@@ -6,6 +6,7 @@ import gc
 import sys
 
 from tests.simulation.members import MembershipScenario
+from twistedetcd.errors import StoppedError
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.server.storage import defragmentation, store_copy
 from twistedetcd.testing.simulation.machine import Machine
@@ -64,6 +65,31 @@ class DefragmentationTests(MembershipScenario):
     def test_these_writers_outrun_a_copy_that_does_not_hold_them_back(self) -> None:
         self.patch(defragmentation.Defragmentation, "is_outrun", False)
         self.assertEqual((False, False), self.defragment_under_writes(self.leader))
+
+    def test_stop_ends_a_defragmentation_that_waits_for_its_first_commit(self) -> None:
+        machine = self.followers[0]
+        member = self.assembly(machine).member
+        machine.process.backend_thread.extra_delay_seconds = 0.5
+        self.write_keys(1, machine)
+        defragmented = member.defragmentation.run()
+        machine.stop()
+        self.wait_until(lambda: defragmented.called)
+        self.failureResultOf(defragmented, StoppedError)
+        self.wait_until_serving()
+        self.assertEqual(1, len(self.kv_hashes()))
+
+    def test_defragmentation_that_begins_while_another_job_has_paused_commits_follows_it(self) -> None:
+        member = self.assembly(self.leader).member
+        paused = member.committer.flush_and_pause()
+        self.wait_until(lambda: paused.called)
+        self.write_keys(1)
+        defragmented = member.defragmentation.run()
+        self.run_for(1.0)
+        self.assertNoResult(defragmented)
+        member.committer.resume()
+        self.wait_until(lambda: defragmented.called)
+        self.successResultOf(defragmented)
+        self.assertEqual(1, len(self.kv_hashes()))
 
     def test_abandoned_defragmentation_is_garbage_collected_without_an_error(self) -> None:
         machine, errors = self.followers[0], []
