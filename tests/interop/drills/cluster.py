@@ -68,6 +68,17 @@ class SecureCluster(Members):
         files = self.authority.ca_file, key_file, cert_file
         return grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
 
+    def start(self, *names: str) -> None:
+        self.check_no_divergence()  # A start replaces the member's log.
+        super().start(*names)
+
+    def check_no_divergence(self) -> None:
+        """Check that no member has logged a ``divergence`` warning."""
+        for name, server in self.servers.items():
+            if server.log.exists():
+                for line in server.log.read_text(errors="replace").splitlines():
+                    assert '"warning-kind":"divergence"' not in line, f"{name} logged {line}"
+
     def bootstrap(self) -> None:
         """Start the members, and enable authentication."""
         self.start()

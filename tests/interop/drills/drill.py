@@ -48,7 +48,8 @@ def run_drill(disturbance: Disturbance, directory: str, program: Sequence[str] =
     Disturb a cluster while bursts wait, and continue until every load works again.
 
     Raises:
-        AssertionError: The cluster or a load did not recover, or an acknowledged write was lost.
+        AssertionError: The cluster or a load did not recover, an acknowledged write was lost, or a member
+            warned of divergence.
     """
     with _running_cluster(directory, disturbance.flags, program) as target, _running_loads(target) as loads:
         bursts = [load for load in loads if load.name == BURST]
@@ -70,6 +71,7 @@ def run_drill(disturbance: Disturbance, directory: str, program: Sequence[str] =
         _wait_for_success(steady)
         _wait_for_calls_in_flight(loads)
         calls = _mark_stored(target.cluster, [call for load in loads for call in load.calls])
+        target.cluster.check_no_divergence()
     lost = [call.key for call in calls if call.key and call.error is None and not call.is_stored]
     assert not lost, f"acknowledged writes were lost: {lost}"
     patient_calls = [call for call in calls if call.load in LOADS]

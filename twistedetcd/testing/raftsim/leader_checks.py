@@ -37,6 +37,7 @@ class LeaderInvariantChecker:
             match = progress.match
             satisfied = 0 <= match < progress.next and match <= last and match >= before.get(member, 0)
             satisfied = satisfied and len(progress.inflights) <= window_max
+            satisfied = satisfied and not progress.has_other_log  # No simulated disk goes back in time.
             if progress.state is ProgressState.SNAPSHOT:
                 # A late append rejection can lower ``next``, and a late acknowledgement can raise it.
                 satisfied = satisfied and progress.next <= max(progress.pending_snapshot, match) + 1

@@ -63,7 +63,7 @@ class DivergenceMonitor:
 
     def _poll(self, poll: Callable[[], None]) -> None:
         poll()
-        # A warning without such a verdict comes from an acknowledgement beyond the leader's log.
+        # A warning without such a verdict comes from the leader's `Progress.has_other_log`.
         for warning in self._warnings.current():
             if warning.kind is WarningKind.DIVERGENCE and not self._has_compared_different:
                 self._report(warning.message)

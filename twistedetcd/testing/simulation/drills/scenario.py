@@ -15,6 +15,7 @@ from twistedetcd.testing.simulation.administrator import ROOT_USER
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
+from twistedetcd.testing.simulation.divergence import DivergenceMonitor
 from twistedetcd.testing.simulation.drills.disturbances import DISTURBANCES
 from twistedetcd.testing.simulation.drills.drill import Drill, DrillError, Operator
 from twistedetcd.testing.simulation.geography import GEOGRAPHIES, place_machines
@@ -39,7 +40,7 @@ def run_drills(
     observer = LogObserver(world, counts)
     globalLogPublisher.addObserver(observer)
     try:
-        operator = _start_cluster(world, members)
+        operator = _start_cluster(world, members, counts)
         ends_at = world.clock.seconds() + seconds
         for number, name in enumerate(cycle(world.random("drills").sample(names, len(names)))):
             if world.clock.seconds() >= ends_at:
@@ -53,10 +54,11 @@ def run_drills(
     return SimulationResult(seed, world.problems, [], counts, world.transcript)
 
 
-def _start_cluster(world: World, members: int) -> Operator:
+def _start_cluster(world: World, members: int, counts: Counter[str]) -> Operator:
     world.network.faults = LINK
     place_machines(world, world.random("geography").choice(list(GEOGRAPHIES.values())))
     cluster = Cluster(world, founding_configs(members, *MEMBER_FLAGS), MEMBER_FLAGS)
+    world.on_assembled.append(lambda process: DivergenceMonitor(process, cluster, counts))
     caller = Caller(world, "operator", world.random("clients"), NetworkConditions(), Record())
     caller.user = ROOT_USER
     operator = Operator(cluster, caller)
