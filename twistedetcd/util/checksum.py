@@ -6,8 +6,6 @@ import warnings
 from importlib.util import find_spec
 from platform import python_implementation
 
-from twistedetcd.util.local_warnings import ignore_warnings_locally
-
 __all__ = ["IS_COMPILED", "SLOW_CHECKSUM_ADVICE", "crc32c", "crc32c_of"]
 
 SLOW_CHECKSUM_ADVICE = (
@@ -20,8 +18,10 @@ def _has_google_extension() -> bool:
     """Without its wheel, as on musl and PyPy, google-crc32c is about a hundred times slower."""
     if python_implementation() == "PyPy":
         return False
-    with ignore_warnings_locally():  # Its warning of a slow checksum is wrong if crc32c is used instead.
-        from google_crc32c import implementation
+    # Its warning of a slow checksum is wrong if crc32c is used instead.
+    warnings.filterwarnings("ignore", "As the c extension couldn't be", RuntimeWarning, "google_crc32c$")
+    from google_crc32c import implementation
+
     return bool(implementation == "c")
 
 

@@ -8,10 +8,13 @@ no access to extensions.  This module therefore reads the fields itself; it veri
 
 from __future__ import annotations
 
-from collections.abc import Hashable
-from contextlib import AbstractContextManager
+import re
+import warnings
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from functools import lru_cache
+from threading import RLock
 from typing import NamedTuple
 
 from cryptography import x509
@@ -20,7 +23,6 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from OpenSSL import crypto
 
 from twistedetcd.protocols.tls import der
-from twistedetcd.util.local_warnings import ignore_warnings_locally
 
 EMAIL_NAME, DNS_NAME, URI_NAME, IP_NAME = (der.CONTEXT | number for number in (1, 2, 6, 7))
 """The tags of the kinds of alternative names that Go understands."""
@@ -29,6 +31,19 @@ NAME_KINDS = frozenset({EMAIL_NAME, DNS_NAME, URI_NAME, IP_NAME})
 _VERSION_TAG, _EXTENSIONS_TAG = (der.CONTEXT | der.CONSTRUCTED | number for number in (0, 3))
 _CODEC_BY_TAG = {der.UTF8_STRING: "utf-8", der.BMP_STRING: "utf-16-be", der.UNIVERSAL_STRING: "utf-32-be"}
 _CACHED_BYTES_MAX = 4096  # any peer can fill the cache, so its entries must be small
+
+_PARSER_WARNINGS = (
+    "Parsed a (negative )?serial number"
+    "|Attribute's length must be"
+    "|Country names should be two characters"
+    "|The parsed certificate contains a NULL parameter"
+    r"|Invalid ASN\.1 \(UTF-8 characters in a VisibleString"
+)
+"""How the warnings about unusual certificates begin, in all supported versions of ``cryptography``."""
+_OUR_MODULES = r"twistedetcd\."
+_FILTER = ("ignore", re.compile(_PARSER_WARNINGS, re.IGNORECASE), Warning, re.compile(_OUR_MODULES), 0)
+_filter_lock = RLock()
+"""Moving the filter removes it for a moment, so only one thread may rely on it at a time."""
 
 
 class Extension(NamedTuple):
@@ -143,6 +158,19 @@ def comparable_name(name: der.Element) -> Hashable:
     return tuple((oid, *attribute_text(value).casefold().split()) for oid, value in name_attributes(name))
 
 
-def ignore_parser_warnings() -> AbstractContextManager[None]:
-    """Keep what ``cryptography`` and pyOpenSSL say about unusual certificates out of the log."""
-    return ignore_warnings_locally()
+@contextmanager
+def ignore_parser_warnings() -> Iterator[None]:
+    """
+    Ignore ``cryptography``'s warnings about unusual certificates, even if the application made them errors.
+
+    The filter stays afterwards, but matches only calls from this package.  The two ways to confine a filter
+    to the block would both harm an application with threads:
+
+    - `warnings.catch_warnings` replaces the filters of all threads, and may restore an outdated list.
+    - A filter that runs Python code lets another thread free the list that CPython is searching.
+    """
+    with _filter_lock:
+        # A thread that searches the filters while they change can miss one, so avoid needless changes.
+        if _FILTER not in warnings.filters[:1]:
+            warnings.filterwarnings("ignore", _PARSER_WARNINGS, module=_OUR_MODULES)  # puts it first
+        yield
