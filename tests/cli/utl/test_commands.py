@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import json
 import os
@@ -403,6 +404,33 @@ class KilledMemberTests(UtlCase):
             status, _, err = self.run_command("hashkv", path)
             self.assertEqual(0, status, err)
             self.assertIn("its last changes may be missing", err)
+
+    def run_readers_with_dead_mount(self, mount: str) -> list[tuple[int, str, str]]:
+        """Run the commands that read a store, while nothing at or below ``mount`` can be examined."""
+        real_stat = os.stat
+
+        def stat(path: Any, **options: Any) -> os.stat_result:
+            if f"/{mount}/" in f"{path}/":
+                raise OSError(errno.ENOTCONN, "the mount is dead", path)
+            return real_stat(path, **options)
+
+        with mock.patch("os.stat", stat):
+            return [
+                self.run_command("export", f"{self.snapshot_path}.2", f"--data-dir={self.directory}"),
+                self.run_command("dump", self.directory, "", "--prefix"),
+                self.run_command("snapshot", "status", self.directory),
+                self.run_command("hashkv", f"{self.directory}/member/snap/db"),
+            ]
+
+    def test_a_reader_only_warns_if_the_mount_of_the_wal_is_dead(self) -> None:
+        for status, _, err in self.run_readers_with_dead_mount("member/wal"):
+            self.assertEqual(0, status, err)
+            self.assertRegex(err, "may have later changes, but cannot be read: .*the mount is dead")
+
+    def test_a_reader_fails_if_the_mount_of_the_store_is_dead(self) -> None:
+        for status, _, err in self.run_readers_with_dead_mount("member/snap"):
+            self.assertNotEqual(0, status)
+            self.assertIn("the mount is dead", err)
 
     @inlineCallbacks
     def test_export_warns_if_the_wal_may_hold_later_changes(self) -> Any:
