@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from grpc import RpcError, StatusCode  # type: ignore[import-untyped]
 from opentelemetry import context, trace
@@ -83,6 +85,17 @@ class TracingTests(InterceptorCase):
         self.assertNotEqual(first.trace_id, second.trace_id)
         self.assertNotEqual(first.span_id, second.span_id)
         self.assertEqual(state, random.getstate())
+
+    def test_span_asks_the_operating_system_for_no_random_bytes(self) -> None:
+        with patch("random._urandom", wraps=os.urandom) as urandom:
+            self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        self.assertEqual(1, len(self.spans()))
+        urandom.assert_not_called()
+
+    def test_each_member_seeds_its_own_generator_so_that_forked_processes_share_no_ids(self) -> None:
+        with patch("twistedetcd.api.interceptors.tracing.Random", wraps=random.Random) as create_generator:
+            self.trace(SAMPLES_PER_MILLION_MAX)
+        create_generator.assert_called_once_with()
 
     def test_span_carries_the_configured_service_name_and_instance_id(self) -> None:
         self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
