@@ -75,3 +75,11 @@ class ReadingTests(SynchronousTestCase):
         running = self.runtime.run_subprocess(["echo", "a\0b"], {})
         self.finish_thread()
         self.assertIn("null byte", str(self.failureResultOf(running, CommandError).value))
+
+    def test_program_inherits_the_descriptors_of_the_shell_but_not_those_of_the_tool(self):
+        with open(os.devnull) as from_shell, open(os.devnull) as from_tool:
+            os.set_inheritable(from_shell.fileno(), True)
+            for file, status in ((from_shell, 0), (from_tool, 1)):
+                running = self.runtime.run_subprocess(["test", "-c", f"/dev/fd/{file.fileno()}"], os.environ)
+                self.finish_thread()
+                self.assertEqual(status, self.successResultOf(running))
