@@ -113,7 +113,13 @@ class PeerPortProtocol(TwistedProtocol):
         inner.dataReceived(data)
 
     def _on_first_bytes_timeout(self) -> None:
-        self.log_rejection(f"no data received within {HANDSHAKE_TIMEOUT_SECONDS:g} s of connecting")
+        if getattr(self.transport, "is_checking_certificate", False):
+            self.log_rejection(
+                "the DNS lookup to match the peer's certificate with its address did not finish within "
+                f"{HANDSHAKE_TIMEOUT_SECONDS:g} s; check this host's name servers"
+            )
+        else:
+            self.log_rejection(f"no data received within {HANDSHAKE_TIMEOUT_SECONDS:g} s of connecting")
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

@@ -58,6 +58,7 @@ class TLSHarness:
 
     def __init__(self, server: ServerTLS) -> None:
         self.clock = Clock()
+        self.client_host = "10.0.0.1"
         self.failures: list[tuple[str, str]] = []
         self._sides: list[Side] = []
         self._pump: IOPump
@@ -92,7 +93,7 @@ class TLSHarness:
     def connect_protocol(self, dialer: Any) -> IOPump:
         """Connect any client protocol, with or without TLS."""
         server: Any = self.port.buildProtocol(None)
-        accepted = FakeTransport(server, True, peerAddress=IPv4Address("TCP", "10.0.0.1", 1))
+        accepted = FakeTransport(server, True, peerAddress=IPv4Address("TCP", self.client_host, 1))
         self._pump = connect(server, accepted, dialer, FakeTransport(dialer, False), clock=self.clock)
         self.flush()
         return self._pump
