@@ -1,9 +1,12 @@
 """Finished calls must not wait for the garbage collector, whose pauses would dominate tail latency."""
 
 import gc
+import itertools
 import platform
 import weakref
 from unittest import skipIf
+
+from twisted.internet.task import Clock
 
 from tests.api.calls import APICase
 from tests.apply.harness import op_put, op_range
@@ -18,6 +21,7 @@ from twistedetcd.protocols.grpc.calls import message_prefix
 from twistedetcd.protocols.grpc.server import Connection
 from twistedetcd.protocols.http2.framing import DATA, END_HEADERS, END_STREAM, HEADERS, frame
 from twistedetcd.protocols.http2.hpack import encode
+from twistedetcd.util.turn_share import SHARE_SECONDS, TurnShare
 
 REQUEST_HEADERS = [(b":method", b"POST"), (b":scheme", b"http"), (b"content-type", b"application/grpc")]
 CALLS = [
@@ -34,6 +38,18 @@ CALLS = [
 ]
 
 
+def postpone_each_read(case):
+    """Let every other attempt at a read find the share used up, so that each read waits once."""
+    share = case.member.read_share
+    must_wait, crowd_seconds = share.must_wait, itertools.cycle([SHARE_SECONDS, 0])
+
+    def must_wait_behind_crowd():
+        share.spend(next(crowd_seconds))
+        return must_wait()
+
+    case.patch(share, "must_wait", must_wait_behind_crowd)
+
+
 class ReferenceCycleTests(APICase):
     @skipIf(platform.python_implementation() != "CPython", "needs reference counting")
     def test_ended_calls_are_freed_without_the_garbage_collector(self):
@@ -48,6 +64,12 @@ class ReferenceCycleTests(APICase):
                 connection.receive(frame(DATA, 0, 1, message_prefix(len(raw)) + raw) + ending, 0)
                 self.running.end_turn()
                 self.assertIsNone(call(), path)
+
+
+class PostponedReferenceCycleTests(ReferenceCycleTests):
+    def setUp(self):
+        super().setUp()
+        postpone_each_read(self)
 
 
 @extended
@@ -92,6 +114,15 @@ class InProcessCallTests(APICase):
 
     def test_calls_that_are_cancelled_at_once_are_freed(self):
         self.assert_freed(0)
+
+    def test_reads_that_have_waited_for_a_turn_are_freed(self):
+        postpone_each_read(self)
+        self.assert_freed(1)
+
+    def test_reads_that_time_out_while_they_wait_for_a_turn_are_freed(self):
+        self.member.read_share = TurnShare(Clock())
+        self.member.read_share.spend(SHARE_SECONDS)
+        self.assert_freed(1, timeout=0.6)
 
     def test_streams_that_are_cancelled_while_paused_are_freed(self):
         self.assert_freed(1, is_paused=True)
