@@ -27,9 +27,7 @@ class TLSWrapper:
     def __init__(self, options: TLSOptions | None, clock: IReactorTime) -> None:
         given = options or TLSOptions()
         # Go etcd serves HTTP/1.1 to a client that does not ask for HTTP/2 by ALPN.
-        protocols = given.protocols or (b"h2",)
-        # A program may share its options with a server, whose revocation list need not exist on this host.
-        self._contexts = ClientTLS(replace(given, protocols=protocols, crl_file=""))
+        self._contexts = ClientTLS(replace(given, protocols=given.protocols or (b"h2",)))
         if options is not None:
             self._contexts.load()
         self._clock = clock

@@ -89,7 +89,7 @@ class CertificateInspector:
             if options is not None and options.cert_file:
                 ServerTLS(options).load()
         if self._peer is not None:
-            ClientTLS(self._peer).load()
+            ClientTLS(self._peer, checks_revocation=True).load()
 
     def _path_by_flag(self) -> dict[str, str]:
         config, paths = self._config, {}

@@ -31,6 +31,10 @@ class TLSCase(SynchronousTestCase):
         given = {"trusted_ca_file": self.authority.ca_file, **options}
         return ClientTLS(TLSOptions(**{"cert_file": cert_file, "key_file": key_file, **given}))
 
+    def dialer(self, crl_file: str) -> ClientTLS:
+        """Build the configuration with which a member dials its peers."""
+        return ClientTLS(self.client(crl_file=crl_file).options, checks_revocation=True)
+
     def assert_connected(self, sides: tuple[Side, Side]) -> None:
         """Assert that the handshake succeeded on both sides."""
         for side in sides:

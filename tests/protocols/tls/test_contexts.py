@@ -11,7 +11,6 @@ from unittest import mock
 from cryptography.hazmat.primitives.serialization import Encoding
 from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
-from twisted.internet.task import Clock
 from twisted.logger import formatEvent
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
@@ -21,7 +20,6 @@ from tests.logs import captured_logs
 from tests.protocols.tls.handshake import TLSHarness
 from tests.protocols.tls.support import TLSCase
 from tests.tiers import extended
-from twistedetcd.client.tls import TLSWrapper
 from twistedetcd.protocols.tls import chains, system_cas
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSFileError, TLSOptions
 
@@ -406,7 +404,7 @@ class ChainTests(TLSCase):
 
     def test_dialer_rejects_a_revoked_intermediate_ca(self) -> None:
         self.authority.revoke(self.intermediate.ca_file)
-        _, client = TLSHarness(self.server()).connect_client(self.client(crl_file=self.authority.crl_file()))
+        _, client = TLSHarness(self.server()).connect_client(self.dialer(crl_file=self.authority.crl_file()))
         self.assertIn("revoked (certificate of CN=below)", client.reason)
 
     def test_revoked_intermediate_ca_is_rejected(self) -> None:
@@ -512,7 +510,7 @@ class FilesTests(TLSCase):
         self.assertRegex(refused.reason, REVOKED)
 
     def test_dialer_rejects_a_server_as_soon_as_its_crl_lists_it(self) -> None:
-        client = self.client(crl_file=self.authority.crl_file())
+        client = self.dialer(crl_file=self.authority.crl_file())
         self.assert_connected(TLSHarness(self.server()).connect_client(client))
         self.authority.revoke(self.server_files[0])
         self.authority.crl_file()
@@ -524,7 +522,7 @@ class FilesTests(TLSCase):
         other.revoke(self.server_files[0])
         other.revoke(self.client_files[0])
         self.assert_connected(
-            TLSHarness(self.server()).connect_client(self.client(crl_file=other.crl_file()))
+            TLSHarness(self.server()).connect_client(self.dialer(crl_file=other.crl_file()))
         )
         refused, _ = TLSHarness(self.server(crl_file=other.crl_file())).connect_client(self.client())
         self.assertRegex(refused.reason, REVOKED)
@@ -532,14 +530,13 @@ class FilesTests(TLSCase):
     def test_crl_signed_with_a_ca_s_new_key_still_revokes_a_server_of_its_old_key(self) -> None:
         rekeyed = Authority(self.mktemp())
         rekeyed.revoke(self.server_files[0])
-        _, refused = TLSHarness(self.server()).connect_client(self.client(crl_file=rekeyed.crl_file()))
+        _, refused = TLSHarness(self.server()).connect_client(self.dialer(crl_file=rekeyed.crl_file()))
         self.assertIn("revoked (certificate of CN=server)", refused.reason)
 
-    def test_etcd_client_ignores_the_crl_file_of_options_that_it_shares_with_a_server(self) -> None:
+    def test_client_ignores_the_crl_file_of_options_that_it_shares_with_a_server(self) -> None:
         self.authority.revoke(self.server_files[0])
         for crl_file in ("missing", self.authority.crl_file()):
-            wrapper = TLSWrapper(self.client(crl_file=crl_file).options, Clock())
-            self.assert_connected(TLSHarness(self.server()).connect_client(wrapper._contexts))
+            self.assert_connected(TLSHarness(self.server()).connect_client(self.client(crl_file=crl_file)))
 
     def test_replaced_ca_file_applies_on_both_sides_without_a_restart(self) -> None:
         server, client = self.server(), self.client()
