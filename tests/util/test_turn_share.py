@@ -42,6 +42,14 @@ class TurnShareTests(SynchronousTestCase):
         self.assertEqual([["a2", "a3"], ["a4"], []], [self.next_turn() for _ in range(3)])
         self.assertEqual([], self.clock.calls)
 
+    def test_share_grows_with_the_other_work_of_a_turn_up_to_its_limit(self):
+        self.share = TurnShare(self.clock, seconds_max=0.095)
+        for number in range(30):
+            self.submit(f"a{number}")
+        for other_seconds, job_count in ((0, 2), (0.045, 5), (10, 10), (0, 2)):
+            self.clock.rightNow += other_seconds
+            self.assertEqual(job_count, len(self.next_turn()))
+
     def test_clients_are_served_in_rotation(self):
         self.share.spend(SHARE_SECONDS)
         for name in ("a0", "a1", "a2", "b0"):

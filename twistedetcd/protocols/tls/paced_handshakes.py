@@ -36,6 +36,7 @@ class PacedSecureFactory(SecureFactory):
     ) -> None:
         super().__init__(creator, wrapped, refused, clock)
         self.protocol = _PacedTLSProtocol
+        # It does not grow, because the handshakes that it begins are what makes the next turns long.
         self.handshake_share = TurnShare(clock)
 
 
