@@ -174,6 +174,20 @@ class RevertTests(InspectionCase):
         self.assertEqual({restorable: b"old", put_after_plan: b"new"}, self.state())
         self.assertEqual(leases[restorable].id, self.wait(self.client.get(restorable)).lease)
 
+    def test_resumed_revert_does_not_recreate_a_restored_key_that_was_deleted_again(self):
+        self.wait(self.client.put("consumed", "old"))
+        to = self.wait(self.client.put("waiting", "old"))
+        self.wait(self.client.delete(*ALL_KEYS))
+        interrupted = self.wait(self.client.plan_revert(*ALL_KEYS, to=to))
+        del interrupted.writes[1:]
+        self.wait(self.client.revert(interrupted))
+        self.wait(self.client.delete("consumed"))
+
+        planned_at = interrupted.unchanged_since
+        plan = self.wait(self.client.plan_revert(*ALL_KEYS, to=to, unchanged_since=planned_at))
+        self.assertEqual([b"consumed"], self.wait(self.client.revert(plan)).conflicts)
+        self.assertEqual({b"waiting": b"old"}, self.state())
+
     def test_revert_to_a_compacted_revision_names_the_oldest_available_one(self):
         """History then begins with the value that survived the compaction."""
         for key in "aabbab":
