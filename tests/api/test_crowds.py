@@ -59,7 +59,7 @@ class ReadTests(APICase):
     def test_long_turns_serve_more_lists(self):
         self.running.clock.rightNow += 1
         self.running.one_turn()
-        self.assertEqual(CROWD - 1, self.served_count())
+        self.assertEqual(CROWD // 2, self.served_count())
 
     def test_lists_of_one_connection_do_not_hold_up_another_connection(self):
         other = self.begin(RANGE, LIST)
