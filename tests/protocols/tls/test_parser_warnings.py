@@ -29,6 +29,17 @@ class ParserWarningTests(SynchronousTestCase):
             with ignore_parser_warnings():
                 self.assertIsInstance(certificate.to_cryptography(), x509.Certificate)
 
+    def test_filter_is_also_put_first_in_a_context_that_has_its_own_filters(self):
+        """Python 3.14 has such contexts, with ``-X context_aware_warnings`` or without the GIL."""
+        filters_of_context = [("error", None, Warning, None, 0)]
+        with (
+            ignore_parser_warnings(),
+            patch("warnings._get_filters", return_value=filters_of_context, create=True),
+            patch("warnings.filterwarnings") as change,
+            ignore_parser_warnings(),
+        ):
+            change.assert_called_once()
+
     def test_application_is_warned_about_a_certificate_that_it_parses_itself(self):
         certificate = self.unusual_certificate()
         with ignore_parser_warnings():

@@ -170,7 +170,9 @@ def ignore_parser_warnings() -> Iterator[None]:
     - A filter that runs Python code lets another thread free the list that CPython is searching.
     """
     with _filter_lock:
+        # From Python 3.14 on, a `catch_warnings` block can have its own filters, which no public name shows.
+        filters = warnings._get_filters() if hasattr(warnings, "_get_filters") else warnings.filters
         # A thread that searches the filters while they change can miss one, so avoid needless changes.
-        if _FILTER not in warnings.filters[:1]:
+        if _FILTER not in filters[:1]:
             warnings.filterwarnings("ignore", _PARSER_WARNINGS, module=_OUR_MODULES)  # puts it first
         yield
