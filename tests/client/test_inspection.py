@@ -2,12 +2,20 @@
 
 from datetime import timedelta
 from random import Random
+from unittest.mock import Mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
+from twistedetcd.client.inspection import history
 from twistedetcd.client.txn import prefix, put
-from twistedetcd.errors import CompactedError, PermissionDeniedError, UnknownTimeError
+from twistedetcd.errors import (
+    CallTimeoutError,
+    CompactedError,
+    PermissionDeniedError,
+    UnknownTimeError,
+    UnsupportedError,
+)
 from twistedetcd.mvcc import inspection
 from twistedetcd.pb.inspect_pb2 import BrowseRequest, ChangesRequest
 from twistedetcd.testing.cluster import ClusterMixin
@@ -283,3 +291,47 @@ class PartialRevertTests(InspectionCase):
         self.wait(self.client.delete("a"))
         plan = self.wait(self.client.plan_undo(revision))
         self.assertEqual(([], [b"a"]), (plan.writes, plan.conflicts))
+
+
+@extended
+class RevertThroughProxyTests(InspectionCase):
+    """etcd's grpc-proxy has no Inspect service, and drops the progress requests of a watch."""
+
+    flags = ("--bcrypt-cost=4",)
+
+    def setUp(self):
+        super().setUp()
+        self.patch(history, "call_inspect_service", Mock(side_effect=UnsupportedError))
+        self.wait(self.client.put("jobs/consumed", "old"))
+        self.to = self.wait(self.client.put("jobs/waiting", "old"))
+        self.wait(self.client.delete(*prefix("jobs/")))
+        self.planned_at = self.wait(self.client.put("unrelated", ""))
+        self.wait(self.client.put("jobs/consumed", "old"))
+        self.wait(self.client.delete("jobs/consumed"))
+        self.wait(self.client.put("unrelated", ""))
+
+    def resume(self, client):
+        open_stream = client.channel.open
+
+        def open_through_proxy(path, received):
+            call = open_stream(path, received)
+            send = call.send
+
+            def send_unless_progress_request(request, lasts):
+                if not request.HasField("progress_request"):
+                    send(request, lasts)
+
+            call.send = send_unless_progress_request
+            return call
+
+        self.patch(client.channel, "open", open_through_proxy)
+        return self.wait(client.plan_revert(*prefix("jobs/"), to=self.to, unchanged_since=self.planned_at))
+
+    def test_plan_is_complete_although_the_last_write_is_outside_its_range(self):
+        plan = self.resume(self.client)
+        self.assertEqual([b"jobs/consumed"], plan.conflicts)
+        self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
+
+    def test_user_who_may_not_read_all_keys_is_told_to_connect_to_a_member(self):
+        error = self.assertRaises(CallTimeoutError, self.resume, self.restricted(prefix("jobs/")))
+        self.assertIn("connect to a member", str(error))
