@@ -124,6 +124,8 @@ class Simulation:
            This happens when a leader steps down or crashes on its own removal.
         3. Without PreVote, one that missed its removal keeps raising a lagging voter's term.  That voter
            ignores the only one that could win, whose term is lower (dissertation, 4.2.3).
+        4. Without PreVote, a lagging voter that knows only removed members raises its own term in that way.
+           It never asks the only one that could win, which therefore does not learn of that term.
         """
         raft, newest = self.profile.raft, self.cluster.configuration
         if not raft["pre_vote"] and not raft["check_quorum"]:
@@ -139,7 +141,15 @@ class Simulation:
             and terms[member.id] > lowest_voter_term
             for member in members
         )
-        if is_disrupted and not raft["pre_vote"] and self.cluster.leader() is None:
+        voters_now = [member for member in members if member.id in newest.voters]
+        outruns_unknown_voter = any(
+            _is_voter(one.id, one.configuration)
+            and not _is_voter(other.id, one.configuration)
+            and terms[one.id] > terms[other.id]
+            for one in voters_now
+            for other in voters_now
+        )
+        if (is_disrupted or outruns_unknown_voter) and not raft["pre_vote"] and self.cluster.leader() is None:
             return True
         for candidate in members:
             voters = [
