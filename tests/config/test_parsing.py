@@ -322,10 +322,27 @@ class FileTests(ConfigErrorCase):
         config = parsed(
             "--name=a", "--auto-tls", environment={"ETCD_NAME": "b", "ETCD_X": "1"}, file="log-level: warn"
         )
-        self.assertEqual(("default", "warn", ()), (config.name, config.log_level, config.warnings))
+        self.assertEqual(("default", "warn"), (config.name, config.log_level))
         self.assert_usage_error(
             ["--config-file=m.yaml", "--nonsense"], "flag provided but not defined: -nonsense"
         )
+
+    def test_one_warning_names_the_flags_beside_a_config_file_without_their_values(self) -> None:
+        config = parsed("--backend=memory", "--discovery-password", "hunter2", file="name: a")
+        warning = (
+            "flags beside --config-file are ignored: --backend, --discovery-password; "
+            "move these settings to m.yaml"
+        )
+        self.assertEqual((warning,), config.warnings)
+
+    def test_variables_and_root_password_file_beside_a_config_file_cause_no_warning(self) -> None:
+        """The image and the systemd unit set variables of their own."""
+        config = parsed("--root-password-file=p", environment={"ETCD_DATA_DIR": "d"}, file="name: a")
+        self.assertEqual((), config.warnings)
+
+    def test_warning_for_the_config_flag_suggests_config_file(self) -> None:
+        warning = "--config is no longer supported, and ignored; did you mean --config-file?"
+        self.assertEqual((warning,), parsed("--config=etcd.yaml").warnings)
 
     def test_config_file_flag_takes_precedence_over_its_environment_variable(self) -> None:
         files = {"a.yaml": b"name: a", "b.yaml": b"name: b"}
