@@ -121,6 +121,15 @@ class MemberTests(SynchronousTestCase):
             program = program.replace("127.0.0.1:2379", server.endpoint)
             self.assertEqual("b'hello'\n", output_of([sys.executable, "-c", program]))
 
+    def test_grpcio_example_puts_gets_and_watches(self) -> None:
+        server = our_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        server.start()
+        [program] = re.findall(r"(?s)```py\n(import grpc\n.*?)```", (DOCS / "client.md").read_text())
+        self.assertIn("127.0.0.1:2379", program)
+        program = program.replace("127.0.0.1:2379", server.endpoint)
+        self.assertEqual("b'hello'\nb'hello again'\n", output_of([sys.executable, "-c", program]))
+
     def test_readme_pytest_example_passes_without_configuration(self) -> None:
         home = Path(self.mktemp())
         home.mkdir()
