@@ -116,6 +116,10 @@ class WALTypeTests(PluginCase):
         self.assertTrue(self.record.exists())
         self.assertEqual(ENTRIES, self.start_with("segments"))
 
+    def test_remedy_for_a_different_type_fits_in_what_twistd_prints_for_a_daemon(self):
+        printed_bytes = 98
+        self.assertIn("twistedetcdutl convert --wal=sqlite", self.refusal("sqlite")[:printed_bytes])
+
     def test_recorded_segments_refuse_a_plugin_with_other_files(self):
         self.record.write_text("segments")
         self.assertIn("start the member with --wal=segments", self.refusal("sqlite"))

@@ -11,6 +11,7 @@ from functools import cache
 from typing import Any
 
 from twisted.plugin import getPlugins
+from twisted.python.reflect import qual
 
 import twisted.plugins
 from twistedetcd.errors import ConfigError
@@ -48,10 +49,24 @@ def _loaded_plugins(interface: Any, search_path: tuple[str, ...]) -> dict[str, A
 
 
 def _scan_plugins(interface: Any) -> dict[str, Any]:
-    return {
-        entry.name: entry.plugin if isinstance(entry, LazyPlugin) else entry
-        for entry in getPlugins(interface)
-    }
+    factories = {}
+    for entry in getPlugins(interface):
+        factory = entry.plugin if isinstance(entry, LazyPlugin) else entry
+        if not hasattr(factory, "name"):
+            raise ConfigError(
+                f"the plugin factory {qual(type(factory))} must set the attribute name; "
+                "correct or uninstall the plugin"
+            )
+        factories[factory.name] = factory
+    return factories
+
+
+def resolve_backend_name(name: str) -> str:
+    """Return a backend's name in lower case if only that form is installed, and otherwise unchanged."""
+    installed = installed_plugins(IBackendFactory)
+    if name not in installed and name.lower() in installed:
+        return name.lower()
+    return name
 
 
 def select_plugin(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:
@@ -66,16 +81,24 @@ def select_plugin(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:
         The plugin, and the given options with hyphens in their names replaced by underscores.
 
     Raises:
-        ConfigError: The plugin or an option is unknown, or an option's value is invalid.
+        ConfigError: The plugin or an option is unknown, an option's value is invalid, or the factory lacks
+            a required attribute.
     """
     name, _, settings = spec.partition(":")
     interface, kind = PLUGIN_FLAGS[flag]
     installed = installed_plugins(interface)
     if name not in installed:  # It may have been installed since; the loaded plugins stay as they are.
         installed.update(_scan_plugins(interface) | installed)
+    # The other flags stay exact, because their values are also compared as text, even between members.
+    if flag == "--backend":
+        name = resolve_backend_name(name)
     if name not in installed:
         names = ", ".join(sorted(installed)) or "none"
         raise ConfigError(f"unknown {kind} {name!r}; available: {names}")
+    if not hasattr(installed[name], "options"):
+        raise ConfigError(
+            f"the factory of the {kind} {name} must set the attribute options; use {{}} for none"
+        )
     return installed[name], _parse_plugin_options(f"{flag}={name}", settings, installed[name].options)
 
 

@@ -237,6 +237,27 @@ class ConversionTests(UtlCase):
     """``convert``, ``defrag`` and ``migrate``."""
 
     @extended
+    def test_conversion_recognizes_the_current_backend_in_upper_case(self) -> None:
+        error = self.run_expecting_error(
+            "convert", f"--data-dir={self.directory}", "--from=LMDB", "--to=LMDB"
+        )
+        self.assertIn("already uses the backend lmdb", error)
+
+    @extended
+    @inlineCallbacks
+    def test_conversion_from_the_memory_backend_advises_a_start_with_the_new_backend(self) -> Any:
+        shutil.rmtree(self.directory)
+        convert = ("convert", f"--data-dir={self.directory}", "--to=lmdb")
+        self.assertIn("no such file", self.run_expecting_error(*convert))
+        etcd = yield self.started("--backend=memory")
+        yield etcd.client.put("a", "1")
+        yield etcd.stopService()
+        self.assertIn("start it with another --backend", self.run_expecting_error(*convert))
+        etcd = yield self.started("--backend=LMDB")
+        record = yield etcd.client.get("a")
+        self.assertEqual(b"1", record.value)
+
+    @extended
     @inlineCallbacks
     def test_conversion_to_another_backend_and_back_preserves_the_hash(self) -> Any:
         if berkeleydb.db is None:
