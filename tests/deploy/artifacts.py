@@ -21,7 +21,7 @@ from tests.deploy.apt import Apt, unpack
 from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_base, list_images
 from tests.interop.fork_server import ROOT
 from tests.interop.procedures import DOCS, section
-from tests.interop.releases import unpack_release
+from tests.interop.releases import COMMIT_BY_VERSION, unpack_release
 from tests.interop.servers import run
 from twistedetcd import __version__
 
@@ -192,15 +192,14 @@ def image() -> Path:
     return cached("image", digest(source_files(*IMAGE_FILES)), build) / "image.tar"
 
 
-def release(commit: str) -> Path:
+def release(version: str) -> Path:
     """Return a directory with a release's ``source``, and its ``image.tar``, whose tag is its version."""
 
     def build(directory: Path) -> None:
-        source = unpack_release(directory / "source", commit, ".")
-        [version] = re.findall(r'__version__ = "(.+)"', (source / "twistedetcd/__init__.py").read_text())
+        source = unpack_release(directory / "source", version, ".")
         export_image(source, f"{RELEASED_REPOSITORY}:{version}", directory)
 
-    return cached(f"release-{commit}", commit, build)
+    return cached(f"release-{version}", COMMIT_BY_VERSION[version], build)
 
 
 def package_mirror() -> Path:

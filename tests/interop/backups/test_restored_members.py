@@ -6,7 +6,7 @@ from pathlib import Path
 import grpc
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, RANGE, ClusterCase
-from tests.interop.releases import FOURTH_RELEASE, unpack_release
+from tests.interop.releases import unpack_release
 from tests.interop.servers import READY, our_server, reference_tool, run, script, wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
@@ -64,7 +64,7 @@ class NativeProtocolTests(ClusterCase):
     @if_long
     def test_members_that_etcdutl_and_0_3_0_restored_are_not_refused(self):
         [path] = self.save_snapshots(1)
-        old = unpack_release(Path(self.mktemp()).absolute(), FOURTH_RELEASE)
+        old = unpack_release(Path(self.mktemp()).absolute(), "0.3.0")
         program = (
             f"import sys; sys.path.insert(0, {str(old)!r}); import twistedetcd.cli.utl.main as m; m.main()"
         )

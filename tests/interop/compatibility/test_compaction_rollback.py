@@ -7,7 +7,7 @@ from contextlib import closing
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.fork_server import ROOT
-from tests.interop.releases import LINK, RUN, THIRD_RELEASE, unpack_release
+from tests.interop.releases import LINK, RUN, unpack_release
 from tests.interop.servers import wait_until
 from tests.tiers import if_long
 from twistedetcd.cli.utl.stores import open_store_read_only
@@ -67,7 +67,7 @@ class CompactionRollbackTests(ClusterCase):
             server.stop()
             return self.count_missing_records(server) > 0
 
-        self.use_release(server, unpack_release(members.home / "old", THIRD_RELEASE))
+        self.use_release(server, unpack_release(members.home / "old", "0.2.0"))
         wait_until(continue_compaction, "the earlier release to remove records", server.log)
 
         self.use_release(server, ROOT)

@@ -4,7 +4,7 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.releases import LINK, RUN, TENTH_RELEASE, unpack_release
+from tests.interop.releases import LINK, RUN, unpack_release
 from tests.interop.servers import our_server
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LOCAL_FILES
@@ -17,7 +17,7 @@ class RollbackTests(SynchronousTestCase):
         self.addCleanup(current.clean_up)
         earlier = our_server(self.mktemp(), [sys.executable, "-c", RUN])
         self.addCleanup(earlier.clean_up)
-        unpack_release(earlier.directory / LINK, TENTH_RELEASE)
+        unpack_release(earlier.directory / LINK, "0.9.0")
         current.start().stop()
         current.data.rename(earlier.data)
         wal = DataDirectory(str(earlier.data)).wal

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.containers import DEPLOY, require
 from tests.interop.control_plane import ControlPlane
-from tests.interop.releases import FOURTH_RELEASE, unpack_release
+from tests.interop.releases import unpack_release
 from tests.interop.servers import run
 from tests.tiers import if_long
 from twistedetcd import __version__
@@ -289,7 +289,7 @@ class APIServerTests(SynchronousTestCase):
 
     def released_chart(self) -> Path:
         path = "deploy/helm/twistedetcd"
-        return unpack_release(Path(self.mktemp()).absolute(), FOURTH_RELEASE, path) / path
+        return unpack_release(Path(self.mktemp()).absolute(), "0.3.0", path) / path
 
     def test_chart_passes_a_strict_server_side_dry_run_in_a_restricted_namespace(self) -> None:
         self.cluster.kubectl("create", "serviceaccount", "existing")

@@ -26,7 +26,7 @@ def find_program(server: str, directory: Path) -> Sequence[str]:
     Return the ``program`` for `Members`.
 
     Args:
-        server: `CHECKOUT`, `ETCD`, a version that ``docs/upgrade-notes.md`` lists, or a git revision.
+        server: `CHECKOUT`, `ETCD`, a released version, or a git revision.
         directory: Where to unpack the source of the last two; must not exist.
     """
     if server == CHECKOUT:
@@ -42,9 +42,7 @@ def find_source(server: str, directory: Path) -> Path:
     """Return the source tree of a server other than `ETCD`.  The arguments are those of `find_program`."""
     if server == CHECKOUT:
         return ROOT
-    notes = (ROOT / "docs/upgrade-notes.md").read_text()
-    commits = dict(re.findall(r"^\| ([\d.]+) \| `(\w+)` \|", notes, re.M))
-    return unpack_release(directory.absolute(), commits.get(server, server))
+    return unpack_release(directory.absolute(), server)
 
 
 class SecureCluster(Members):

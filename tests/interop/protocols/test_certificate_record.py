@@ -35,7 +35,7 @@ from tests.protocols.tls.comparison import verdicts
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
 from tests.tiers import if_long
 
-RELEASE = "c8acc0ad"  # 0.5.0
+RELEASE = "0.5.0"
 CASES_PER_MEMBER = 64
 
 

@@ -7,7 +7,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.drills.cluster import find_source
 from tests.interop.fork_server import ROOT
-from tests.interop.releases import ELEVENTH_RELEASE
 from tests.interop.storm.cluster import StormCluster, require_tools
 from tests.interop.storm.run import run_storm
 from tests.tiers import if_long
@@ -38,6 +37,6 @@ class StormTests(SynchronousTestCase):
         self.assertEqual([], self.find_problems(3, "berkeleydb"))
 
     def test_release_whose_defragmentation_can_lose_a_batch_fails(self):
-        source = find_source(ELEVENTH_RELEASE, Path(self.mktemp()))
+        source = find_source("0.10.0", Path(self.mktemp()))
         problems = self.find_problems(1, "lmdb", DETECTION_SECONDS_MAX, source)
         self.assertRegex("\n".join(problems), "is damaged|sent revision|last write of that key")
