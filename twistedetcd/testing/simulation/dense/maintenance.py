@@ -1,14 +1,16 @@
-"""A client that writes, compacts, defragments, downloads and hashes all the time, on every member."""
+"""A client that keeps writing, changing users and starting maintenance jobs, on every member."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import cycle
 from random import Random
 
 from google.protobuf.message import Message
 
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.auth_pb2 import Permission, UserAddOptions
 from twistedetcd.testing.simulation.caller import Caller
 from twistedetcd.testing.simulation.cluster import Cluster
 from twistedetcd.testing.simulation.requests import RequestGenerator
@@ -20,6 +22,18 @@ MEAN_WRITE_PAUSE_SECONDS = 0.04
 """These writes give each compaction something to delete, and each commit a successor."""
 TIMEOUTS_SECONDS = (0.02, 0.2, 5.0, 5.0)
 """The short ones abandon a job in the middle."""
+GUEST = "guest"
+"""The name of a user and of a role that no client depends on."""
+AUTH_CHANGES = (
+    pb.AuthUserAddRequest(name=GUEST, options=UserAddOptions(no_password=True)),
+    pb.AuthRoleAddRequest(name=GUEST),
+    pb.AuthRoleGrantPermissionRequest(name=GUEST, perm=Permission(key=b"guest")),
+    pb.AuthUserGrantRoleRequest(user=GUEST, role=GUEST),
+    pb.AuthRoleDeleteRequest(role=GUEST),
+    pb.AuthUserDeleteRequest(name=GUEST),
+)
+MEAN_AUTH_PAUSE_SECONDS = 0.4
+"""A seed of 15 seconds then sends `AUTH_CHANGES` about six times."""
 
 
 def maintenance_requests(random: Random, get_revision: Callable[[], int]) -> list[Callable[[], Message]]:
@@ -46,6 +60,8 @@ class MaintenanceClient:
         """Send requests until `stop`."""
         self._is_running = True
         self._repeat(RequestGenerator(self._random, self._caller.name).put, lambda: MEAN_WRITE_PAUSE_SECONDS)
+        auth_changes = cycle(AUTH_CHANGES)
+        self._repeat(lambda: next(auth_changes), lambda: MEAN_AUTH_PAUSE_SECONDS)
         kinds = maintenance_requests(self._random, lambda: self._cluster.chronicle.revision)
         for number, create_request in enumerate(kinds):
             self._repeat(create_request, partial(self._get_mean_pause_seconds, number))

@@ -8,7 +8,7 @@ repaired what a bug left on the disk.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from twisted.internet.defer import execute
 from twisted.python.failure import Failure
@@ -37,15 +37,23 @@ StateSummary = dict[str, object]
 
 def summarize_state(state: ReplicatedState) -> StateSummary:
     """Return the facts that the entries up to an index determine, as far as they are cheap to read."""
+    auth = state.auth
+    cluster = state.cluster
     return {
         "revision": state.store.revision,
         "compact revision": state.store.compact_revision,
         "number of keys": state.store.count(b"", b""),
-        "leases": sorted(state.lessor._leases),
+        "leases": {lease.id: (lease.ttl, lease.remaining_ttl) for lease in state.lessor._leases.values()},
         "leases of keys": dict(state.lessor.lease_of),
         "alarms": sorted((alarm.memberID, alarm.alarm) for alarm in state.alarms.active()),
-        "members": [(member.id, member.is_learner) for member in state.cluster.members],
-        "authentication": (state.auth.enabled, state.auth.revision),
+        "members": list(cluster.members),
+        "removed members": cluster.removed,
+        "versions": (cluster.version, cluster.downgrade),
+        "applier plugins": cluster.agreed_appliers,
+        "authentication": (auth.enabled, auth.revision),
+        # Serialized, so that a later change of a record cannot alter the summary.
+        "users": [auth.user(name).SerializeToString() for name in auth.users()],
+        "roles": [auth.role(name).SerializeToString() for name in auth.roles()],
     }
 
 
@@ -58,6 +66,8 @@ class RestartRehearser:
     - The copy opens, and raft accepts its log.
     - Its store has every commit that has ended, and the state that belongs to its index.
     - Its WAL has the term, the vote and the entries that the member has promised to its peers.
+
+    At each commit, the state in the member's memory must also be the state that belongs to its index.
 
     Args:
         process: The process.
@@ -89,7 +99,12 @@ class RestartRehearser:
 
     def _seal(self, seal: Callable[[], object]) -> object:
         self._sealed_index = self._member.applied_index
-        self._states_by_index.setdefault(self._sealed_index, summarize_state(self._disk.state))
+        summary = summarize_state(self._disk.state)
+        self._states_by_index.setdefault(self._sealed_index, summary)
+        # A copy cannot show what the installation of a snapshot has left behind in memory.
+        if self._sealed_index and not self._machine.has_injected_damage:
+            for difference in self._describe_differences(summary, self._sealed_index):
+                self._machine.world.problem(self._machine.name, f"has in memory {difference}")
         return seal()
 
     def _on_committed(self) -> None:
@@ -157,10 +172,14 @@ class RestartRehearser:
         if index not in self._states_by_index:
             self._report(f"find its store at index {index}, at which no member has committed")
             return
+        for difference in self._describe_differences(summarize_state(disk.state), index):
+            self._report(f"find {difference}")
+
+    def _describe_differences(self, summary: StateSummary, index: int) -> Iterator[str]:
         expected = self._states_by_index[index]
-        for name, found in summarize_state(disk.state).items():
+        for name, found in summary.items():
             if found != expected[name]:
-                self._report(f"find the {name} {found} at index {index}, instead of {expected[name]}")
+                yield f"the {name} {found} at index {index}, instead of {expected[name]}"
 
     def _check_log(self, log: MemoryStorage) -> None:
         state, _ = log.initial_state()
