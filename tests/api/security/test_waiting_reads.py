@@ -2,7 +2,9 @@
 
 from twisted.internet.task import Clock
 
+from tests.api.calls import FakeCall
 from tests.api.security.test_waits import HOLDER, HOLDER_KEY, SignedTokenCase, WaitCase
+from twistedetcd.api.rpc import lease
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import AuthOldRevisionError, InvalidAuthTokenError, PermissionDeniedError
 from twistedetcd.mvcc import scan
@@ -137,6 +139,15 @@ class WaitingReadRules:
         self.running.end_turn()
         self.assertEqual({PermissionDeniedError.message}, {call.status[1] for call in calls})
 
+    def test_list_of_leases_is_refused_if_a_permission_is_withdrawn_after_its_keys_were_checked(self):
+        self.patch(lease, "SLICE_KEYS", 1)
+        call = self.begin(LEASES, LeaseLeasesRequest(), (b"token", self.log_in().encode()))
+        self.assertFalse(call.replied or call.status)
+        self.permit(Permission.WRITE)
+        self.running.end_turn()
+        self.assertIsNone(call.replied)
+        self.assertEqual(AuthOldRevisionError.message, call.status[1])
+
     def test_read_is_refused_after_its_permission_was_withdrawn_and_an_inspection_omits_the_keys(self):
         *calls, browse = self.postpone_reads()
         self.permit(Permission.WRITE)
@@ -147,6 +158,18 @@ class WaitingReadRules:
 
 class SimpleTokenTests(WaitingReadRules, WaitCase):
     revoked_token_error = InvalidAuthTokenError
+
+
+class CertificateTests(WaitCase):
+    def test_read_without_a_token_outlives_a_change_of_its_password(self):
+        call = FakeCall()
+        call.connection.common_name = "ann"
+        self.methods[LEASES.encode()].unary(call, LeaseLeasesRequest().SerializeToString())
+        self.assertIsNotNone(call.replied, call.status)
+        call.replied = None
+        self.auth.change_password("ann", b"other")
+        call.again()
+        self.assertIsNotNone(call.replied, call.status)
 
 
 class JWTTests(WaitingReadRules, SignedTokenCase):
