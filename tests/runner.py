@@ -1,10 +1,11 @@
 """
-Run trial on one tier of tests or on all that can run, with a report that is short unless a test fails.
+Run trial on some tiers of tests or on all that can run, with a report that is short unless a test fails.
 
-Usage: ``python -m tests.runner [--tier=NAME] [TRIAL_ARGUMENT...]``.
+Usage: ``python -m tests.runner [--tier=NAME...] [TRIAL_ARGUMENT...]``.
 """
 
 import os
+import shlex
 import sys
 import time
 from collections import Counter
@@ -18,57 +19,64 @@ from twisted.trial._dist.disttrial import DistTrialRunner
 from twisted.trial.reporter import Reporter
 from twisted.trial.runner import ErrorHolder, TestSuite
 
-from tests.tiers import extended, quick, tier_of
+from tests.tiers import extended, quick, sample, tier_of
 
-TIERS = {tier.name: tier for tier in (quick, extended)}
+TIERS = {tier.name: tier for tier in (quick, sample, extended)}
 PROGRESS_INTERVAL_SECONDS = 60
 MESSAGE_CHARACTERS_MAX = 4000  # It may hold a whole log, which the final report shows.
-SLOWEST_MODULE_COUNT = 10
+SLOWEST_COUNT = 10
 
 
 def module_of(test):
     return test.id().rsplit(".", 2)[0]
 
 
-class ModuleTimes:
-    """Adds up the elapsed time of each module's tests, which may run in parallel."""
+class Timings:
+    """Records the elapsed time of each test and each module.  The tests may run in parallel."""
 
     def __init__(self, now):
         self._now = now
         self._started_at_by_test = {}
         self._seconds_by_module = Counter()
+        self._seconds_by_test = Counter()
 
     def start(self, test):
         """Start timing a test, unless it has started already."""
         self._started_at_by_test.setdefault(test.id(), self._now())
 
     def stop(self, test):
-        self._seconds_by_module[module_of(test)] += self._now() - self._started_at_by_test.pop(test.id())
+        seconds = self._now() - self._started_at_by_test.pop(test.id())
+        self._seconds_by_module[module_of(test)] += seconds
+        self._seconds_by_test[test.id()] += seconds
 
-    def slowest(self):
+    def slowest_tests(self):
+        """Return the name and the seconds of the slowest tests, in descending order."""
+        return self._seconds_by_test.most_common(SLOWEST_COUNT)
+
+    def slowest_modules(self):
         """Return the name and the seconds of the slowest modules, in descending order."""
-        return self._seconds_by_module.most_common(SLOWEST_MODULE_COUNT)
+        return self._seconds_by_module.most_common(SLOWEST_COUNT)
 
 
 class TimingDistReporter(DistReporter):
     """Times a parallel test from its start, which trial reports only once the test has ended."""
 
-    def __init__(self, original, module_times):
+    def __init__(self, original, timings):
         super().__init__(original)
-        self._module_times = module_times
+        self._timings = timings
 
     def startTest(self, test):
-        self._module_times.start(test)
+        self._timings.start(test)
         super().startTest(test)
 
 
 class BriefReporter(Reporter):
     """Reports progress periodically, names a failed test at once, and sums up the times and the skips."""
 
-    def __init__(self, *arguments, total, module_times, **keywords):
+    def __init__(self, *arguments, total, timings, **keywords):
         super().__init__(*arguments, **keywords)
         self._total = total
-        self._module_times = module_times
+        self._timings = timings
         self._progress_due = time.monotonic() + PROGRESS_INTERVAL_SECONDS
 
     def addFailure(self, test, failure):
@@ -86,19 +94,22 @@ class BriefReporter(Reporter):
 
     def startTest(self, test):
         super().startTest(test)
-        self._module_times.start(test)
+        self._timings.start(test)
 
     def stopTest(self, test):
         super().stopTest(test)
-        self._module_times.stop(test)
+        self._timings.stop(test)
         if time.monotonic() >= self._progress_due:
             self._progress_due = time.monotonic() + PROGRESS_INTERVAL_SECONDS
             self._writeln(f"{self.testsRun} of {self._total} tests, at {module_of(test)}")
 
     def done(self):
-        """Print the slowest modules first, so that the tracebacks and the result stay at the end."""
+        """Print the times first, so that the tracebacks and the result stay at the end."""
+        self._writeln("Slowest tests:")
+        for test, seconds in self._timings.slowest_tests():
+            self._writeln(f"{seconds:8.1f} s  {test}")
         self._writeln("Slowest modules:")
-        for module, seconds in self._module_times.slowest():
+        for module, seconds in self._timings.slowest_modules():
             self._writeln(f"{seconds:8.1f} s  {module}")
         super().done()
 
@@ -112,7 +123,13 @@ class BriefReporter(Reporter):
 
 
 class Options(trial.Options):
-    optParameters = (("tier", None, None, f"Run only this tier: {' or '.join(TIERS)}."),)
+    def __init__(self):
+        super().__init__()
+        self.tiers = []
+
+    def opt_tier(self, name):
+        """Run only this tier: quick, sample or extended.  May be repeated."""
+        self.tiers.append(TIERS[name])
 
 
 def enable_bytecode_cache():
@@ -121,25 +138,35 @@ def enable_bytecode_cache():
     sys.dont_write_bytecode = False
 
 
+def describe_empty_selection(names, tiers, other_commands):
+    """Say that ``names`` have no tests of ``tiers``, and which commands run the tests that they have."""
+    where = " ".join(names)
+    if not other_commands:
+        return f"No tests found in {where}."
+    tier_names = " or ".join(tier.name for tier in tiers)
+    commands = " and ".join(f"`{command} T={shlex.quote(where)}`" for command in other_commands)
+    return f"No {tier_names} tests in {where}; run {commands}."
+
+
 def main():
     enable_bytecode_cache()
     options = Options()
     options.parseOptions()
-    tiers = [TIERS[options["tier"]]] if options["tier"] else TIERS.values()
+    tiers = options.tiers or TIERS.values()
     selected, omitted = [], Counter()
     for case in _iterateTests(trial._getSuite(options)):
         # A module that failed to import has no tier, and its error must be shown.
         if isinstance(case, ErrorHolder) or tier_of(case) in tiers:
             selected.append(case)
         else:
-            omitted[tier_of(case)] += 1
+            omitted[tier_of(case).command] += 1
     if omitted:
-        print("Left to other targets:", ", ".join(f"{n} to `{tier.command}`" for tier, n in omitted.items()))
+        print("Left to other targets:", ", ".join(f"{n} to `{command}`" for command, n in omitted.items()))
     if not selected:  # With --jobs, trial would hang.
-        sys.exit(f"No tests found in {' '.join(options['tests'])}.")
-    module_times = ModuleTimes(time.monotonic)
-    options["reporter"] = partial(BriefReporter, total=len(selected), module_times=module_times)
-    DistTrialRunner._distReporterFactory = lambda _, reporter: TimingDistReporter(reporter, module_times)
+        sys.exit(describe_empty_selection(options["tests"], tiers, list(omitted)))
+    timings = Timings(time.monotonic)
+    options["reporter"] = partial(BriefReporter, total=len(selected), timings=timings)
+    DistTrialRunner._distReporterFactory = lambda _, reporter: TimingDistReporter(reporter, timings)
     sys.exit(not trial._makeRunner(options).run(TestSuite(selected)).wasSuccessful())
 
 

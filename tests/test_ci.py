@@ -46,10 +46,11 @@ class CIScriptTests(SynchronousTestCase):
         starts = [line.partition("*")[0] for line in lines if not line.startswith("#")]
         self.assertEqual([], [start for start in starts if start not in sources])
 
-    def test_run_without_skips_passes_and_names_no_test(self):
+    def test_run_without_skips_passes_and_names_a_test_only_among_the_slowest(self):
         status, lines = self.run_ci([])
         self.assertEqual((0, "11 passed, 0 failed"), (status, lines[-1]))
-        self.assertNotIn("test_passes", str(lines))
+        named = [line for line in lines if "test_passes" in line]
+        self.assertEqual([lines[lines.index("Slowest tests:") + 1]], named)
 
     def test_failed_test_is_named_before_the_report_with_its_traceback(self):
         status, lines = self.run_ci([], body="def test_fails(self): self.fail('on purpose')")

@@ -12,7 +12,7 @@ from twisted.trial.reporter import TestResult
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import tiers
-from tests.runner import SLOWEST_MODULE_COUNT, BriefReporter, ModuleTimes, TimingDistReporter
+from tests.runner import SLOWEST_COUNT, BriefReporter, TimingDistReporter, Timings, describe_empty_selection
 from tests.tiers import extended, if_long, long, quick, tier_of
 
 
@@ -32,6 +32,12 @@ class TierTests(SynchronousTestCase):
             tier(owner)
             self.assertIs(tier, tier_of(case_type("test")))
 
+    def test_selection_with_only_tests_of_another_tier_names_their_command(self):
+        self.assertEqual(
+            "No quick tests in tests.a; run `make test-extended T=tests.a`.",
+            describe_empty_selection(["tests.a"], [quick], [extended.command]),
+        )
+
     def test_long_test_joins_its_other_tier_only_with_interop_long(self):
         for is_long, expected in ((False, long), (True, extended)):
             self.patch(tiers, "LONG", is_long)
@@ -43,8 +49,8 @@ class SlowestModulesTests(SynchronousTestCase):
     def setUp(self):
         self.clock = Clock()
         self.output = StringIO()
-        self.module_times = ModuleTimes(self.clock.seconds)
-        self.reporter = BriefReporter(self.output, total=0, module_times=self.module_times)
+        self.timings = Timings(self.clock.seconds)
+        self.reporter = BriefReporter(self.output, total=0, timings=self.timings)
 
     def make_test(self, module):
         return type("Case", (SynchronousTestCase,), {"__module__": module, "test": lambda _: None})("test")
@@ -52,21 +58,32 @@ class SlowestModulesTests(SynchronousTestCase):
     def report(self):
         """Return the seconds and the name of each module that the report lists."""
         self.reporter.done()
-        rows = [line.partition(" s  ") for line in self.output.getvalue().splitlines()]
+        _, modules = self.output.getvalue().split("Slowest modules:")
+        rows = [line.partition(" s  ") for line in modules.splitlines()]
         return [(float(seconds), module) for seconds, separator, module in rows if separator]
 
     def test_report_lists_the_modules_whose_tests_took_longest_in_total(self):
-        modules = [f"tests.module_{number}" for number in range(SLOWEST_MODULE_COUNT + 1)]
+        modules = [f"tests.module_{number}" for number in range(SLOWEST_COUNT + 1)]
         for module, seconds in [*((module, 2) for module in modules), (modules[-1], 1)]:
             test = self.make_test(module)
             self.reporter.startTest(test)
             self.clock.advance(seconds)
             self.reporter.stopTest(test)
-        others = [(2, module) for module in modules[: SLOWEST_MODULE_COUNT - 1]]
+        others = [(2, module) for module in modules[: SLOWEST_COUNT - 1]]
         self.assertEqual([(3, modules[-1]), *others], self.report())
 
+    def test_report_lists_the_slowest_tests_first(self):
+        for module, seconds in (("fast", 1), ("slow", 2)):
+            test = self.make_test(module)
+            self.reporter.startTest(test)
+            self.clock.advance(seconds)
+            self.reporter.stopTest(test)
+        self.reporter.done()
+        lines = [line.strip() for line in self.output.getvalue().splitlines()]
+        self.assertEqual(["Slowest tests:", "2.0 s  slow.Case.test", "1.0 s  fast.Case.test"], lines[:3])
+
     def test_parallel_test_is_timed_from_when_a_worker_receives_it(self):
-        parallel = TimingDistReporter(self.reporter, self.module_times)
+        parallel = TimingDistReporter(self.reporter, self.timings)
         slow = self.make_test("slow")
         fast = self.make_test("fast")
         parallel.startTest(slow)

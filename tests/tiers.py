@@ -32,10 +32,12 @@ quick = Tier("quick", "make test")
 Needs only the ``dev`` extra: no other program, no git history, and nothing beside the checkout.
 
 So that ``make test`` takes about two minutes on two cores, a quick test uses at most about 0.1 s of CPU
-time.  The exceptions are the three real members, the conformance suites, a sample of each simulation, and
-tests of what differs between platforms, because ``make test-platforms`` runs only this tier.
+time.  The exceptions are the three real members, the conformance suites, one sample simulation, and
+tests of what differs between platforms, because ``make test-platforms`` runs no extended test.
 No quick test uses Hypothesis, whose first use costs each worker several seconds.
 """
+sample = Tier("sample", "make test-extended")
+"""A few seeds of a simulation, which need only the ``dev`` extra.  ``make test-platforms`` runs them too."""
 extended = Tier("extended", "make test-extended")
 """Needs more than the ``dev`` extra, or more CPU time than a quick test may use."""
 long = Tier("long", "make test-long")

@@ -25,6 +25,12 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        tests: [interop, others] # each takes about half of the time
+        include:
+          - python: "3.14"
+            etcd: "3.6.17" # the other jobs use the 3.5.1 of the interop extra
+    env:
+      RAFT_VECTORS: /tmp/raft-vectors
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
@@ -34,8 +40,29 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the upgrade tests run earlier releases
-      - run: make test
-      - run: make test-extended
+      - name: Fetch etcd's raft vectors
+        run: |
+          git clone --quiet https://github.com/etcd-io/raft /tmp/raft
+          git -C /tmp/raft checkout --quiet cdfbeed3149e
+          mkdir "$RAFT_VECTORS"
+          cp -R /tmp/raft/testdata "$RAFT_VECTORS/interaction"
+          cp -R /tmp/raft/confchange/testdata "$RAFT_VECTORS/confchange"
+          cp -R /tmp/raft/quorum/testdata "$RAFT_VECTORS/quorum"
+      - name: Select the etcd to compare with
+        if: matrix.etcd
+        run: |
+          make download-etcd RELEASE=${{ matrix.etcd }}
+          echo "ETCD=$PWD/build/etcd-${{ matrix.etcd }}/etcd" >> "$GITHUB_ENV"
+      - name: Select every test package and module except tests.interop
+        if: matrix.tests == 'others'
+        shell: bash
+        run: |
+          names=$(printf '%s\n' tests/*/__init__.py tests/test_*.py | sed 's,/__init__,,; s,\.py$,,; s,/,.,')
+          echo "T=$(grep -vxF tests.interop <<< "$names" | xargs)" >> "$GITHUB_ENV"
+      - name: Select tests.interop
+        if: matrix.tests == 'interop'
+        run: echo T=tests.interop >> "$GITHUB_ENV"
+      - run: .ci/run
 
   arm64:
     runs-on: ubuntu-24.04-arm
@@ -45,7 +72,7 @@ jobs:
       options: --init
     steps:
       - uses: actions/checkout@v5
-      - run: make test
+      - run: make test SAMPLES=1
 
   macos:
     runs-on: macos-latest
@@ -55,7 +82,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14"
-      - run: make test
+      - run: make test SAMPLES=1
 
   # What a user gets from `pip install` on the newest Python. Any library's release can break it, so it blocks no change.
   unpinned:
@@ -67,7 +94,7 @@ jobs:
       options: --init
     steps:
       - uses: actions/checkout@v5
-      - run: make test CONSTRAINTS=
+      - run: make test SAMPLES=1 CONSTRAINTS=
 
   docs:
     runs-on: ubuntu-latest

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tiers import if_long
+from tests.tiers import if_long, sample
 from twistedetcd import prefix, txn
 from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.testing.clock import MachineClock
@@ -164,6 +164,7 @@ class SimulationTests(SynchronousTestCase):
             except Exception as error:
                 raise self.failureException(f"SEED={seed}: {error!r}") from error
 
+    @sample
     def test_lock_holders_never_overlap_and_watchers_miss_no_events(self):
         """Fenced writes are also in token order."""
         self.run_seeds(1)

@@ -66,7 +66,8 @@ class Clone:
         assert "Could not install the versions" not in log, "the installer gave up the pinned versions"
 
     def run_tests(self) -> str:
-        """Run ``make test``, and return trial's counts."""
-        output = self.workspace.run(self.make_command("test", f"T={self.workspace.tests}"), self.directory)
+        """Run ``make test`` with the sample simulations, and return trial's counts."""
+        command = self.make_command("test", "SAMPLES=1", f"T={self.workspace.tests}")
+        output = self.workspace.run(command, self.directory)
         self._require_pins()
         return re.findall(r"^PASSED \((.*)\)$", output, re.MULTILINE)[-1]

@@ -1,5 +1,5 @@
 """
-Whole clusters on a simulated clock, network and disks.  A sample of each simulation is marked quick.
+Whole clusters on a simulated clock, network and disks.  A few seeds of each are marked ``sample``.
 
 Most subpackages are named for the part of ``server/`` that they test.  The modules here are shared by them.
 """
