@@ -92,9 +92,9 @@ class FailureTests(SynchronousTestCase):
         for name in self.cluster.names:
             if name != leader:
                 self.cluster.crash(name)
-        self.check("Quorum lost", "Writes, at first", client.put(b"a", b"2"))
+        self.check("Quorum lost", "Writes sent before the member notices the loss", client.put(b"a", b"2"))
         self.cluster.advance(10.0)
-        self.check("Quorum lost", "Writes, later", client.put(b"a", b"3"))
+        self.check("Quorum lost", "Writes sent after that", client.put(b"a", b"3"))
         self.check("Quorum lost", "Reads", client.get(b"a"))
         self.check("Quorum lost", "Serializable reads", client.get(b"a", serializable=True))
 
