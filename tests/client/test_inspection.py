@@ -10,7 +10,6 @@ from tests.tiers import extended
 from twistedetcd.client.inspection import history
 from twistedetcd.client.txn import prefix, put
 from twistedetcd.errors import (
-    CallTimeoutError,
     CompactedError,
     PermissionDeniedError,
     UnknownTimeError,
@@ -332,6 +331,14 @@ class RevertThroughProxyTests(InspectionCase):
         self.assertEqual([b"jobs/consumed"], plan.conflicts)
         self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
 
-    def test_user_who_may_not_read_all_keys_is_told_to_connect_to_a_member(self):
-        error = self.assertRaises(CallTimeoutError, self.resume, self.restricted(prefix("jobs/")))
-        self.assertIn("connect to a member", str(error))
+    def test_plan_needs_no_permission_outside_its_range(self):
+        plan = self.resume(self.restricted(prefix("jobs/")))
+        self.assertEqual([b"jobs/consumed"], plan.conflicts)
+        self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
+
+    def test_deletion_is_a_conflict_even_if_the_watch_never_responds(self):
+        planned_at = self.wait(self.client.put("jobs/consumed", "new"))
+        self.wait(self.client.delete("jobs/consumed"))
+        self.patch(self.client.channel, "open", Mock())
+        plan = self.wait(self.client.plan_revert(*prefix("jobs/"), to=self.to, unchanged_since=planned_at))
+        self.assertEqual([b"jobs/consumed"], plan.conflicts)
