@@ -295,8 +295,8 @@ class LoginLimitTests(GuardCase):
         self.limits = UserLimits(1, self.identity, self.running.clock.seconds)
         self.serve(self.limits)
 
-    def admits_login(self, name: str) -> bool:
-        return self.start("/etcdserverpb.Auth/Authenticate", name=name).status is None
+    def admits_login(self, name: str, token: bytes | None = None) -> bool:
+        return self.start("/etcdserverpb.Auth/Authenticate", token, name=name).status is None
 
     def test_login_shares_no_allowance_with_invalid_tokens_or_its_user_s_requests(self) -> None:
         for token in (b"expired", b"root"):
@@ -319,6 +319,13 @@ class LoginLimitTests(GuardCase):
             names = "".join(self.limits._logins._buckets_by_name)
             self.assertLessEqual(len(names), buckets_max * NAME_BYTES_MAX)
             self.running.pump(1.1)
+
+    def test_anonymous_logins_do_not_block_those_of_an_identified_caller(self) -> None:
+        for name in ("ann", *map(str, range(TOTAL_LOGIN_ALLOWANCES))):
+            self.admits_login(name)
+        self.assertFalse(self.admits_login("ann", b"expired"))
+        self.assertEqual(1, sum(self.admits_login(name, b"ann") for name in ("ann", "ann", "root")))
+        self.assertIsNone(self.start(KV + "Range", b"ann").status)
 
     def test_malformed_login_reaches_its_handler(self) -> None:
         self.assertEqual(Code.INTERNAL, self.refused("/etcdserverpb.Auth/Authenticate", b"\xff")[0])
