@@ -94,6 +94,23 @@ class PastCountTests(SynchronousTestCase):
             if done:
                 self.assertLessEqual(max(costs), 4 * page_keys)
 
+    def test_small_range_does_not_scan_the_rest_of_a_large_range_that_was_counted(self):
+        store = Stack().store
+        for number in range(100):
+            store.put(b"%03d" % number, b"v")
+        revision = store.revision
+        transaction = store.write()
+        for number in range(5, 95):
+            transaction.delete(b"%03d" % number)
+        transaction.end()
+
+        def cost(key, end):
+            return sum(cost for _, _, cost in store.read().scan(key, end, revision, 0))
+
+        self.assertGreaterEqual(cost(b"000", b"100"), 100)
+        self.assertLess(cost(b"000", b"010"), 20)
+        self.assertLess(cost(b"090", b"100"), 20)
+
     def test_counts_are_limited_in_number_and_size(self):
         counts, long_key = PastCounts(), bytes(past_counts.RANGE_NAME_BYTES_MAX + 1)
         counts.add(CountedRange(long_key, b"", revision=1, key_count=0))
