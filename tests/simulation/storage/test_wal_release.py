@@ -22,3 +22,13 @@ class ReleaseTests(MembershipScenario):
         purge.callback(0)
         self.run_for(1.0)
         self.assertEqual([follower.applied_index], released_indexes)
+
+    def test_member_without_snapshots_of_its_own_releases_the_wal_before_a_received_snapshot(self):
+        follower, released_indexes = self.followers[0], []
+        self.patch(self.assembly(follower).member.snapshots, "snapshot_if_due", lambda: None)
+        self.isolate(follower)
+        self.write_keys(60)
+        self.patch(self.node(follower).wal, "release_to", released_indexes.append)
+        self.heal()
+        self.wait_until(lambda: follower.applied_index == self.leader.applied_index)
+        self.assertEqual([follower.applied_index], released_indexes)

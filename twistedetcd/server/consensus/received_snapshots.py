@@ -95,12 +95,7 @@ class ReceivedSnapshots:
             await self._wal.save(ready.hard_state, ready.entries)
 
     def install(self, snapshot: Snapshot, on_failure: Callable[[Failure], None]) -> None:
-        """
-        Replace the log in memory, and begin step 4.
-
-        The member's next own snapshot releases the older WAL. A purge may be running now, and `IWAL` allows
-        only saves meanwhile.
-        """
+        """Replace the log in memory, and begin step 4."""
         self._memory_storage.apply_snapshot(snapshot)
         self._log_trimmer.reset()
         self._storage.install(snapshot).addErrback(on_failure)

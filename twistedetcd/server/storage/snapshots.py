@@ -139,6 +139,15 @@ class RaftSnapshotManager:
             self._next_snapshot_index = self._next_snapshot_at_wal_bytes = _NEVER_SNAPSHOT_THRESHOLD
             self._snapshot_and_purge_lock.run(self._start_snapshot)
 
+    def release_wal_if_idle(self, index: int) -> None:
+        """
+        Release the WAL before a received snapshot. With a non-durable backend, no other snapshot does so.
+
+        `IWAL` allows only saves during a purge, so the release is then left to the next snapshot or start.
+        """
+        if not self._snapshot_and_purge_lock.locked:
+            self._wal.release_to(index)
+
     def _start_snapshot(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self._take_snapshot()).addErrback(self._on_snapshot_failed)
 
