@@ -258,6 +258,10 @@ class ProcessTests(TapCase):
             event[ETCD_MESSAGE_EVENT_KEY],
         )
 
+    def test_standalone_member_owns_its_process(self) -> None:
+        process, _ = self.process()
+        self.assertTrue(process._etcd_service.owns_process)
+
     def test_fatal_member_error_stops_the_reactor_and_exits_with_1(self) -> None:
         for served in (False, True):
             process, exit_actions = self.process()

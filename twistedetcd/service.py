@@ -83,6 +83,8 @@ class EtcdService(MultiService):
     Attributes:
         keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
+        owns_process: Set before the start by a program that only runs the member, which then always spreads
+            a burst of calls over reactor turns.  Otherwise it does so only while it leads other voters.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
             ``"discovery"``, ``"seeds"``, ``"backup"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or
             ``"promotion"``.  Only before the last has the member opened its client ports.  ``"quiet"``
@@ -132,6 +134,7 @@ class EtcdService(MultiService):
         self._ready_signal = OneShotSignal()
         self._stop_waiters: list[Deferred[None]] = []
         self.keeps_relative_paths = False
+        self.owns_process = False
         self.on_waiting: Callable[[str], None] = lambda _: None
         self.on_reopening: Callable[[], None] = lambda: None
 
@@ -242,7 +245,7 @@ class EtcdService(MultiService):
         except (OSError, ConfigError) as error:
             raise MemberError(str(error)) from error
         opens_at_once = can_open_at_once(slot)
-        slot.begin_run()
+        slot.begin_run(self.owns_process)
         try:
             return slot.try_open(slot.extensions.joined) if opens_at_once else None
         except BaseException:

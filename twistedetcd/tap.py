@@ -326,6 +326,7 @@ class MemberProcess(StandaloneProcess):
         self._config = config
         self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
         self._etcd_service.keeps_relative_paths = True
+        self._etcd_service.owns_process = True
         self._awaited = ""
         self._etcd_service.on_waiting = self._prepare_for_indefinite_wait
         self._etcd_service.on_reopening = self._prepare_for_reopening

@@ -9,13 +9,14 @@ from twisted.internet.task import deferLater
 from tests.certificates import Authority
 from tests.descriptors import open_files
 from tests.logs import captured_logs
-from tests.service.support import ServiceCase, our_threads, reactor
+from tests.service.support import ServiceCase, config_of, our_threads, reactor
 from twistedetcd import Config, EtcdService, aio
 from twistedetcd.client.client import connect
 from twistedetcd.errors import ClientClosedError, StoppedError
 from twistedetcd.testing.ports import free_ports
 from twistedetcd.testing.server import temporary_member
 from twistedetcd.util import checksum
+from twistedetcd.util.turn_share import SHARE_SECONDS
 
 ANY_PORT = {"listen_client_urls": "http://127.0.0.1:0", "advertise_client_urls": "http://127.0.0.1:0"}
 
@@ -55,6 +56,30 @@ class ThreadPoolTests(ServiceCase):
         while not any((root / "backups").rglob("*.sha256")):
             await deferLater(reactor, 0.02)
         self.assertEqual([], never_run)
+
+
+class BurstTests(ServiceCase):
+    async def test_single_member_postpones_nothing_behind_the_applications_work(self):
+        cert_file, key_file = Authority(Path(self.mktemp())).issue("server", ["localhost"])
+        config = config_of(
+            self.directory, f"--cert-file={cert_file}", f"--key-file={key_file}", scheme="https"
+        )
+        etcd = EtcdService(config, reactor)
+        self.services.append(etcd)
+        etcd.startService()
+        await etcd.ready
+        handshake_share = etcd.client_ports[0].factory.handshake_share
+        for share in (etcd.member.read_share, etcd.member.apply_loop.turn_share, handshake_share):
+            share.spend(SHARE_SECONDS)
+            self.assertFalse(share.must_wait())
+
+    async def test_single_member_that_owns_its_process_postpones_work(self):
+        etcd = self.build()
+        etcd.owns_process = True
+        etcd.startService()
+        await etcd.ready
+        etcd.member.read_share.spend(SHARE_SECONDS)
+        self.assertTrue(etcd.member.read_share.must_wait())
 
 
 class ClosedClientTests(ServiceCase):

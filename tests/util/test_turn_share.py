@@ -83,6 +83,13 @@ class TurnShareTests(SynchronousTestCase):
         self.assertTrue(self.share.must_wait())
         self.assertEqual([], self.next_turn())
 
+    def test_share_that_is_no_longer_needed_runs_all_waiting_jobs_in_the_next_turn(self):
+        for number in range(5):
+            self.submit(f"a{number}")
+        self.share.is_needed = lambda: False
+        self.submit("a5")
+        self.assertEqual(["a2", "a3", "a4", "a5"], self.next_turn())
+
     def test_lifted_share_runs_every_job_and_keeps_no_timer_until_it_is_restored(self):
         for number in range(5):
             self.submit(f"a{number}")

@@ -77,12 +77,14 @@ class MemberSlot:
         self.reactor: Any = None
         self.release_reactor: Callable[[], None] = lambda: None
         self.opened: OpenMember | None = None
+        self._owns_process = False
         self.automatic_actions = AutomaticActions()
         self.resources = Resources()
         """Files, listeners and thread pools.  They outlive any children that the application adds."""
 
-    def begin_run(self) -> None:
+    def begin_run(self, owns_process: bool) -> None:
         """Prepare for the members of one start of the service.  Call `release_reactor` after the last."""
+        self._owns_process = owns_process
         self.automatic_actions = AutomaticActions()
         self.reactor, self.release_reactor = monotonic_reactor(self.application_reactor)
 
@@ -124,6 +126,7 @@ class MemberSlot:
         )
         self.opened = opened = MemberOpener(owner, self.resources).open(self.config, joined)
         self.config = opened.config
+        opened.assembly.member.owns_process = self._owns_process
         self.on_waiting(AwaitedStep.QUORUM)
         return opened.assembly.start()
 
