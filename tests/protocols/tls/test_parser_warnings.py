@@ -11,8 +11,10 @@ from OpenSSL import SSL
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
+from tests.protocols.tls.comparison.building import PRINTABLE
 from tests.protocols.tls.comparison.cases import BASE
-from twistedetcd.protocols.tls.certificates import read_certificates, to_context_argument
+from twistedetcd.protocols.tls.certificates import read_certificates
+from twistedetcd.protocols.tls.contexts import ServerTLS, TLSOptions
 from twistedetcd.protocols.tls.fields import ignore_parser_warnings
 
 
@@ -47,10 +49,12 @@ class ParserWarningTests(SynchronousTestCase):
         [warning] = self.flushWarnings()
         self.assertIn("serial number", warning["message"])
 
-    def test_application_keeps_the_warning_of_pyopenssl_while_no_certificate_needs_its_old_type(self):
-        certificate = self.unusual_certificate()
-        with ignore_parser_warnings():
-            SSL.Context(SSL.TLS_METHOD).use_certificate(to_context_argument(certificate))
+    def test_only_the_application_is_warned_about_the_old_type_of_pyopenssl(self):
+        files = BASE.changed("leaf", common_name=(PRINTABLE, b"*.a&b")).write(self.mktemp())
+        certificate = read_certificates(files.cert_file)[0]
+        self.assertRaises(ValueError, certificate.to_cryptography)
+        ServerTLS(TLSOptions(cert_file=files.cert_file, key_file=files.key_file)).load()
+        self.assertEqual([], self.flushWarnings())
         SSL.Context(SSL.TLS_METHOD).use_certificate(certificate.to_openssl())
         [warning] = self.flushWarnings()
         self.assertIn("X509 objects", warning["message"])

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from OpenSSL import SSL, crypto
 
 from twistedetcd.protocols.tls.callbacks import set_trust_store_purpose
-from twistedetcd.protocols.tls.certificates import to_context_argument
-from twistedetcd.protocols.tls.fields import Certificate, comparable_name, ignore_parser_warnings
+from twistedetcd.protocols.tls.certificates import add_to_context
+from twistedetcd.protocols.tls.fields import Certificate, comparable_name
 
 
 class CandidateCA(NamedTuple):
@@ -47,8 +47,7 @@ def _store_of(ca: Certificate) -> crypto.X509Store:
 def _meets_openssl_security_level(ca: Certificate) -> bool:
     """Return whether a CA meets the TLS security level, which a trust store alone does not enforce."""
     try:
-        with ignore_parser_warnings():
-            SSL.Context(SSL.TLS_METHOD).use_certificate(to_context_argument(ca))
+        add_to_context(SSL.Context.use_certificate, SSL.Context(SSL.TLS_METHOD), ca)
     except SSL.Error:
         return False
     return True

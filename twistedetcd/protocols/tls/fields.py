@@ -38,8 +38,9 @@ _PARSER_WARNINGS = (
     "|Country names should be two characters"
     "|The parsed certificate contains a NULL parameter"
     r"|Invalid ASN\.1 \(UTF-8 characters in a VisibleString"
+    "|Passing pyOpenSSL X509 objects"
 )
-"""How the warnings about unusual certificates begin, in all supported versions of ``cryptography``."""
+"""How the warnings about unusual certificates begin, in all supported versions of the libraries."""
 _OUR_MODULES = r"twistedetcd\."
 _FILTER = ("ignore", re.compile(_PARSER_WARNINGS, re.IGNORECASE), Warning, re.compile(_OUR_MODULES), 0)
 _filter_lock = RLock()
@@ -161,7 +162,7 @@ def comparable_name(name: der.Element) -> Hashable:
 @contextmanager
 def ignore_parser_warnings() -> Iterator[None]:
     """
-    Ignore ``cryptography``'s warnings about unusual certificates, even if the application made them errors.
+    Ignore the libraries' warnings about unusual certificates, even if the application made them errors.
 
     The filter stays afterwards, but matches only calls from this package.  The two ways to confine a filter
     to the block would both harm an application with threads:
