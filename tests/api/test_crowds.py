@@ -167,6 +167,17 @@ class TransactionTests(APICase):
         self.assertEqual(2, self.member.store.revision)
         self.assertEqual((StoppedError.code, StoppedError.message), self.crowd[-1].outcome)
 
+    def test_failed_member_leaves_no_timer_for_the_postponed_transactions(self):
+        self.member.failed(Failure(BackendError("the disk failed")))
+        self.successResultOf(self.member.stop())
+        self.assertEqual([], self.running.clock.getDelayedCalls())
+
+    def test_stop_leaves_no_timer_for_transactions_that_are_held_for_a_compaction(self):
+        self.patch(self.member.apply_loop, "_must_hold", lambda applied_index: True)
+        self.running.one_turn()
+        self.successResultOf(self.member.stop())
+        self.assertEqual([], self.running.clock.getDelayedCalls())
+
     def test_start_replays_the_wal_without_postponing(self):
         self.running = MemberHarness(wal=self.running.wal)
         self.running.assembly.start()
