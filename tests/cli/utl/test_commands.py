@@ -306,6 +306,10 @@ class WALCommandTests(UtlCase):
         yield etcd.stopService()
         self.assertIn(f'"{key}"', self.run_successfully("wal", "dump", self.directory))
 
+    def test_wal_dump_shows_the_empty_entry_of_a_new_leader_as_nothing(self) -> None:
+        entries = self.run_successfully("wal", "dump", self.directory).splitlines()
+        self.assertEqual("2\t2\tnothing", entries[1])
+
     def test_wal_dump_omits_values_and_verify_reports_the_corrupt_offset(self) -> None:
         wal = os.path.join(self.directory, "member", "wal")
         self.assertRegex(
