@@ -83,6 +83,17 @@ class StoreDirectoryCase(SynchronousTestCase):
         return path
 
 
+class UnconvertedDatabaseTests(SynchronousTestCase):
+    def test_no_backend_opens_an_empty_store_in_place_of_an_unconverted_database(self) -> None:
+        directory = Path(self.mktemp())
+        directory.mkdir()
+        (directory / "db").write_bytes(b"not an LMDB store")
+        for backend in ("lmdb", "memory"):
+            error = self.assertRaises(MemberError, open_backend, backend, str(directory))
+            self.assertIn("has not been converted", str(error))
+        self.assertEqual(["db"], os.listdir(directory))
+
+
 class FreeSpaceTests(StoreDirectoryCase):
     def test_a_member_starts_without_space_for_defragmentation(self) -> None:
         """Defragmentation at startup is skipped, and runs once there is space."""
