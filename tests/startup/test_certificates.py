@@ -87,6 +87,19 @@ class CertificateTests(SynchronousTestCase):
         key_file.write_bytes(new_key)
         self.assertEqual({}, self.warnings_on_day(0))
 
+    def test_peer_client_certificate_that_is_renewed_without_its_key_warns(self):
+        flags = []
+        for role in ("peer", "peer-client"):
+            cert_file, key_file = self.authority.issue(role, days=365)
+            flags += [f"--{role}-cert-file={cert_file}", f"--{role}-key-file={key_file}"]
+        self.inspect(*flags)
+        self.assertEqual({}, self.warnings_on_day(0))
+        key_file = self.authority.directory / "peer-client.key"
+        old_key = key_file.read_bytes()
+        self.authority.issue("peer-client", days=730)
+        key_file.write_bytes(old_key)
+        self.assertIn("does not belong", self.warnings_on_day(0)[""])
+
     def test_peer_auto_tls_renews_early_and_auto_tls_warns(self):
         self.inspect(*CLIENT_URLS, "--auto-tls", "--peer-auto-tls")
         self.warnings_on_day(334)
