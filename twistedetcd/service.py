@@ -84,7 +84,7 @@ class EtcdService(MultiService):
         keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
         owns_process: Set before the start by a program that only runs the member, which then always spreads
-            a burst of calls over reactor turns.  Otherwise it does so only while it leads other voters.
+            a burst of calls over reactor turns.  Otherwise it does so only as one of several voters.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
             ``"discovery"``, ``"seeds"``, ``"backup"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or
             ``"promotion"``.  Only before the last has the member opened its client ports.  ``"quiet"``
