@@ -29,7 +29,7 @@ def chart(ratios: Mapping[str, Mapping[str, float]]) -> str:
     parts = [_box(0, 0, WIDTH, bottom + 25, "white"), _text(WIDTH / 2, 20, TITLE, "middle", 14)]
     for number, (name, color) in enumerate(baselines.items()):
         left = LEFT + 130 * number
-        parts += [_box(left, 34, BAR, BAR, color), _text(left + 16, 44, name)]
+        parts += [_box(left, 34, BAR, BAR, color), _text(left + 16, 44, f"vs. {name}")]
     for power in range(low, high + 1):
         tick = 2.0**power
         parts.append(_box(x(tick) - 0.5, TOP - GAP, 1, bottom - TOP + GAP, "#ddd" if power else "black"))
