@@ -120,7 +120,9 @@ class GuardTests(GuardCase):
     def test_rate_limit_covers_all_methods_except_lease_compact_and_alarm(self):
         self.serve(UserLimits(1, self.identity, lambda: 0.0))
         self.start(KV + "Range", b"ann")
+        # A login can use the allowance of the name in its request, or that of its caller.
         self.start("/etcdserverpb.Auth/Authenticate")
+        self.start("/etcdserverpb.Auth/Authenticate", b"ann")
         for path, known in METHODS.items():
             limited = self.start(path, b"ann").status == (Code.RESOURCE_EXHAUSTED, TooManyOfUserError.message)
             self.assertEqual(not known.name.startswith(("Lease", "Compact", "Alarm")), limited, path)
