@@ -80,6 +80,7 @@ class ReadingTests(SynchronousTestCase):
         with open(os.devnull) as from_shell, open(os.devnull) as from_tool:
             os.set_inheritable(from_shell.fileno(), True)
             for file, status in ((from_shell, 0), (from_tool, 1)):
-                running = self.runtime.run_subprocess(["test", "-c", f"/dev/fd/{file.fileno()}"], os.environ)
+                program = f"import os, sys; sys.exit(0 if os.path.exists({file.fileno()}) else 1)"
+                running = self.runtime.run_subprocess([sys.executable, "-c", program], os.environ)
                 self.finish_thread()
                 self.assertEqual(status, self.successResultOf(running))
