@@ -310,6 +310,7 @@ class MemberHarness:
             jitter=lambda: 0.0,
             transport=NullPeerTransport(),
             on_failure=self.failures.append,
+            owns_process=True,
             backups=backups,
         )
         self.assembly = assembly = MemberAssembly(config, replace(host, **stores), self.closers)

@@ -211,7 +211,9 @@ class MemberAssembly:
         )
         self.auto_membership = self._build_auto_membership(consensus, records)
         controllers = self._build_background_controllers(state, storage, consensus, closers)
-        self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
+        self.member: EtcdServer = EtcdServer(
+            host.clock, state, storage, consensus, controllers, host.owns_process
+        )
 
         # 6. Build what uses the member: authentication, backups and the API.
         self.tokens = self._build_token_provider()

@@ -60,6 +60,8 @@ class HostEnvironment:
     """Carries messages to the other members."""
     on_failure: Callable[[Failure], None]
     """Called if the member stops because of an error."""
+    owns_process: bool
+    """False if an application embeds the member."""
     join_info: JoinInfo | None = None
     """Its identity in the cluster it joins; see `twistedetcd.member_data.wal_selection.must_join_cluster`."""
     send_auto_request: SendFunction | None = None

@@ -77,16 +77,25 @@ class MemberSlot:
         self.reactor: Any = None
         self.release_reactor: Callable[[], None] = lambda: None
         self.opened: OpenMember | None = None
-        self._owns_process = False
+        self._owner: MemberOwner | None = None
         self.automatic_actions = AutomaticActions()
         self.resources = Resources()
         """Files, listeners and thread pools.  They outlive any children that the application adds."""
 
     def begin_run(self, owns_process: bool) -> None:
         """Prepare for the members of one start of the service.  Call `release_reactor` after the last."""
-        self._owns_process = owns_process
         self.automatic_actions = AutomaticActions()
         self.reactor, self.release_reactor = monotonic_reactor(self.application_reactor)
+        self._owner = MemberOwner(
+            reactor=self.reactor,
+            open_transport=self._open_peer_transport,
+            call_interceptors=self.extensions.call_links,
+            grpc_methods=self.extensions.methods,
+            http_endpoints=self.extensions.pages,
+            automatic_actions=self.automatic_actions,
+            on_failure=self._on_failure,
+            owns_process=owns_process,
+        )
 
     def try_open(self, joined: JoinInfo | None) -> OpenResult:
         """
@@ -115,18 +124,9 @@ class MemberSlot:
             check_ports_before_bootstrap(config, peers, peer_tls_options(config) if has_peer_tls else None)
         except MemberError:
             return fail()  # as when the transport cannot listen
-        owner = MemberOwner(
-            reactor=self.reactor,
-            open_transport=self._open_peer_transport,
-            call_interceptors=self.extensions.call_links,
-            grpc_methods=self.extensions.methods,
-            http_endpoints=self.extensions.pages,
-            automatic_actions=self.automatic_actions,
-            on_failure=self._on_failure,
-        )
-        self.opened = opened = MemberOpener(owner, self.resources).open(self.config, joined)
+        assert self._owner is not None, "see begin_run"
+        self.opened = opened = MemberOpener(self._owner, self.resources).open(self.config, joined)
         self.config = opened.config
-        opened.assembly.member.owns_process = self._owns_process
         self.on_waiting(AwaitedStep.QUORUM)
         return opened.assembly.start()
 
