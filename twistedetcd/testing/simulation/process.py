@@ -150,7 +150,7 @@ class MemberProcess:
             join_info=joined,
             backups=machine.world.create_backup_environment(self),
             on_failure=lambda failure: self._exit_on_error(failure.value),
-            owns_process=True,
+            owns_process=not machine.is_embedded,
         )
 
     def _on_member_ready(self, _: None) -> None:
