@@ -76,6 +76,25 @@ class UnaryTests(HandlerCase):
         self.assert_status(Code.NOT_FOUND, "no such text", response)
         self.assertEqual((b"h", b"/wA"), (response.headers[0][b"hint"], response.headers[0][b"raw-bin"]))
 
+    def test_status_error_that_cannot_be_sent_is_logged_and_still_ends_its_call(self) -> None:
+        def respond(text, call):
+            raise StatusError(*arguments)
+
+        async def respond_to_each(texts, call):
+            yield respond(await anext(texts), call)
+
+        for arguments in (
+            (Code.UNAVAILABLE, "busy", [("retry-after", "5")]),
+            (Code.UNAVAILABLE, "busy", [(b"Retry After", b"5")]),
+            (Code.NOT_FOUND, KeyError("thing")),
+            ("NOT_FOUND", "no such thing"),
+        ):
+            for build, handle in ((unary, respond), (streaming, respond_to_each)):
+                self.setUp()
+                self.serve(build(bytes.decode, handle, str.encode))
+                self.assert_status(Code.UNKNOWN, "internal error", self.invoke())
+                self.assertEqual(1, len(self.flushLoggedErrors()), arguments)
+
     def test_unexpected_exception_is_logged_and_hidden_from_the_client(self) -> None:
         self.serve(unary(bytes.decode, lambda text, call: 1 // 0, str.encode))
         self.assert_status(Code.UNKNOWN, "internal error", self.invoke())

@@ -371,9 +371,9 @@ class Call(Stream):
             ValueError: The trailing metadata is invalid or too large.
         """
         if not self.done:
+            encoded = encode([*_status_headers(code, message), *validate_and_encode_metadata(trailers)])
             self.request.calls.refused[code] += 1
-            status = _status_headers(code, message)
-            self._end_with_trailers(encode([*status, *validate_and_encode_metadata(trailers)]), http_status)
+            self._end_with_trailers(encoded, http_status)
 
     def refuse(self, refusal: Refusal) -> None:
         """Fail the call because of its request headers."""

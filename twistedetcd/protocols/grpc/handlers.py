@@ -158,7 +158,15 @@ def _fail_call_from_failure(failure: Failure, call: Call) -> None:
     """End the call of a handler that raised."""
     error = failure.value
     if isinstance(error, StatusError):
-        call.fail(error.code, error.message, trailers=error.trailers)
+        try:
+            call.fail(error.code, error.message, trailers=error.trailers)
+        except Exception:
+            _log.failure(
+                "cannot send the StatusError of the gRPC handler for {path!r}; it needs a Code, a str as "
+                "its message, and trailers that are valid pairs of bytes",
+                path=call.request.metadata(b":path"),
+            )
+            call.fail(Code.UNKNOWN, "internal error")
         drop_traceback(failure)
     elif call.done and failure.check(CancelledError):
         drop_traceback(failure)  # expected: the call was cancelled
