@@ -95,7 +95,8 @@ class GRPCProtocol(Protocol):
         self._turn_scheduler.write(self)
 
     def _build_http_bridge(self, http: IProtocolFactory, call: Call) -> web.HTTPBridge:
-        return web.HTTPBridge(call, http, self.transport, self._port_factory.clock)
+        bridge_class = web.SecureHTTPBridge if ISSLTransport.providedBy(self.transport) else web.HTTPBridge
+        return bridge_class(call, http, self.transport, self._port_factory.clock)
 
     def dataReceived(self, data: bytes) -> None:
         calls = 0

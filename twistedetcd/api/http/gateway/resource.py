@@ -205,6 +205,8 @@ def _metadata_from_http_headers(request: Any, method_path: str) -> list[Header]:
 
 
 def _has_certificate_common_name(request: Any) -> bool:
+    if getattr(request.transport, "is_http2_stream", False):
+        return False  # The console works in a browser with any client certificate.
     certificate = getattr(request.transport, "getPeerCertificate", lambda: None)()
     return certificate is not None and bool(common_name(Certificate.from_openssl(certificate)))
 
