@@ -243,6 +243,12 @@ class ProcessTests(TapCase):
         self.assertRegex(events[-1]["reason"], "^unknown backend 'nosql'; available: .*lmdb, memory")
         self.assertEqual([], exit_actions)
 
+    def test_warning_of_the_configuration_is_logged_once(self) -> None:
+        process, _ = self.process("--backend=nosql", "--max-request-bytes=99999999")
+        with captured_logs() as events:
+            self.assertRaises(SystemExit, process.startService)
+        self.assertEqual(1, sum("max-request-bytes" in event.get("reason", "") for event in events))
+
     def test_startup_logs_that_config_file_overrides_other_settings(self) -> None:
         path = self.mktemp()
         with open(path, "w") as file:

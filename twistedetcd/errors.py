@@ -81,6 +81,7 @@ __all__ = [
     "NotCapableError",
     "NotLeaderError",
     "NotPrimaryError",
+    "NotServingError",
     "NotSupportedForLearnerError",
     "PasswordTooLongError",
     "PeerURLExistError",
@@ -750,6 +751,13 @@ class UnsentError(EtcdError):
 
 class UnsentTimeoutError(UnsentError, builtins.TimeoutError):
     """The call timed out before any member could be reached, so it is safe to retry."""
+
+
+class NotServingError(UnsentError, StoppedError):
+    """An embedded member has failed or was removed, and did not begin the call.  Try another member."""
+
+    # etcd's Go client repeats a write only for this text, so a call that has begun must never receive it.
+    message = "there is no connection available"
 
 
 class UnansweredError(EtcdError):

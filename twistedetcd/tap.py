@@ -324,7 +324,8 @@ class MemberProcess(StandaloneProcess):
 
         super().__init__(own_log, twistd)
         self._config = config
-        self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
+        # `_prepare_start` logs the warnings, because they may explain why its check of the ports fails.
+        self._etcd_service = EtcdService(replace(config, warnings=()), on_fatal=self._on_fatal_error)
         self._etcd_service.keeps_relative_paths = True
         self._etcd_service.owns_process = True
         self._awaited = ""

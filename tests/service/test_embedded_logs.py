@@ -17,6 +17,8 @@ from twisted.logger import Logger  # noqa: TID251  # The bridge also escapes Twi
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
+from tests.service.support import ServiceCase
 from tests.tiers import extended
 from twistedetcd import sync
 from twistedetcd.apply.alarmed import NoSpaceApplier
@@ -47,6 +49,25 @@ class LogCase(SynchronousTestCase):
         handler.emit = lambda record: self.warnings.append(record.getMessage())
         logging.getLogger("twistedetcd").addHandler(handler)
         self.addCleanup(logging.getLogger("twistedetcd").removeHandler, handler)
+
+
+class ConfigurationWarningTests(LogCase):
+    def test_served_member_logs_each_warning_once(self):
+        with temporary_member(max_request_bytes=11 << 20, **SMALL):
+            self.assertEqual(1, sum("max-request-bytes" in warning for warning in self.warnings))
+
+
+class ServiceWarningTests(ServiceCase):
+    async def test_service_logs_each_warning_once_whoever_owns_its_process(self):
+        for owns_process in (False, True):
+            etcd = self.build("--max-request-bytes=99999999")
+            etcd.owns_process = owns_process
+            with captured_logs() as events:
+                for _ in range(2):
+                    etcd.startService()
+                    await etcd.ready
+                    await etcd.stopService()
+            self.assertEqual(1, sum("max-request-bytes" in event.get("reason", "") for event in events))
 
 
 class HealthyMemberTests(LogCase):

@@ -35,6 +35,8 @@ def _check_data_corruption(member: EtcdServer) -> str:
 
 
 def _check_serializable_read(member: EtcdServer) -> str:
+    if member.has_failed:
+        return "the member has failed or was removed; its log has the cause"
     view = member.store.read()
     try:
         next(view.scan(b"", b"", limit=1), None)

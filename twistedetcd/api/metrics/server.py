@@ -72,8 +72,10 @@ def _raft_metrics(member: EtcdServer) -> Iterator[Metric]:
     node = member.node
     raft, leadership = node.raft.status(), node.leadership
     learners = raft.configuration.learners
-    yield gauge("etcd_server_has_leader", "Whether a leader is known.", bool(raft.soft_state.lead))
-    yield gauge("etcd_server_is_leader", "1 if this member is the leader.", node.is_leader)
+    is_running = not member.has_failed  # Raft keeps its last state, and an application keeps the port open.
+    has_leader = is_running and bool(raft.soft_state.lead)
+    yield gauge("etcd_server_has_leader", "Whether a leader is known.", has_leader)
+    yield gauge("etcd_server_is_leader", "1 if this member is the leader.", is_running and node.is_leader)
     yield gauge("etcd_server_is_learner", "1 if this member is a learner.", raft.id in learners)
     yield counter(
         "etcd_server_leader_changes_seen_total", "Leader changes observed.", leadership.leader_change_count

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import inf
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import (
@@ -55,7 +55,9 @@ class Peers:
         self.members_changed()
 
     def stop(self) -> Deferred[None]:
-        """Close the connections; fires once none is left."""
+        """Close the connections; fires once none is left.  Later calls do nothing."""
+        if self.is_stopped:
+            return succeed(None)
         self.is_stopped = True
         self.rpc.stop()
         return self._transport.stop()
@@ -94,13 +96,15 @@ class Peers:
 
     def statistics(self) -> Mapping[int, PeerStatistics]:
         """Return the transport's statistics by peer; empty if it collects none."""
-        if not IPeerObservatory.providedBy(self._transport):
+        if self.is_stopped or not IPeerObservatory.providedBy(self._transport):
             return {}
         found: Mapping[int, PeerStatistics] = self._transport.statistics()
         return found
 
     def active_since(self, member: int) -> float | None:
         """Return when a member connected, or ``None`` if it is disconnected."""
+        if self.is_stopped:
+            return None
         since: float | None = self._transport.active_since(member)
         return since
 

@@ -73,7 +73,7 @@ class RPCDispatcher:
         self._is_stopped = False
 
     def stop(self) -> None:
-        """Reject further RPCs from peers, and stop retrying those to the leader."""
+        """Reject further RPCs from and to peers, and stop retrying those to the leader."""
         self._is_stopped = True
 
     def answer(self, kind: str, body: bytes, sender: int = NO_MEMBER) -> Deferred[bytes]:
@@ -108,6 +108,8 @@ class RPCDispatcher:
 
     def ask(self, member: int, kind: PeerRPCKind, body: bytes, seconds_max: float = inf) -> Deferred[bytes]:
         """Make one attempt at a peer RPC, locally if it is for this member. ``seconds_max`` shortens it."""
+        if self._is_stopped:
+            return fail(StoppedError())
         if member == self._raft.id:
             return self.answer(kind.name, body)
         timeout_seconds = min(seconds_max, self.timeout_seconds(kind))
