@@ -9,7 +9,7 @@ from unittest import SkipTest
 
 import grpc
 
-from tests.interop.drills.cluster import CHECKOUT, find_program
+from tests.interop.drills.cluster import CHECKOUT, EMBEDDED, find_program
 from tests.interop.drills.disturbances import DISTURBANCES
 from tests.interop.drills.drill import Outcome, describe_failures, run_drill
 from tests.interop.drills.loads import IMPATIENT_LOADS, LOADS
@@ -50,7 +50,9 @@ def print_outcomes(name: str, outcomes: Mapping[str, Outcome | None], all_errors
 def main() -> None:
     parser = ArgumentParser(prog="python -m tests.interop.drills", description=__doc__)
     parser.add_argument(
-        "servers", nargs="+", help=f"{CHECKOUT}, a release's version, a git revision, or etcd (see ETCD)"
+        "servers",
+        nargs="+",
+        help=f"{CHECKOUT}, {EMBEDDED}, a release's version, a git revision, or etcd (see ETCD)",
     )
     parser.add_argument("--only", nargs="+", choices=DISTURBANCES, help="run only these disturbances")
     parser.add_argument("--errors", action="store_true", help="list the allowed errors too")
@@ -74,8 +76,8 @@ def main() -> None:
                     print(f"\n{name} is incomplete on {server}: {error}", flush=True)
                     outcome = None
                 outcomes[server] = outcome
-                if server == CHECKOUT and (outcome is None or outcome.needless_failures):
-                    failed_drills.append(name)
+                if server in (CHECKOUT, EMBEDDED) and (outcome is None or outcome.needless_failures):
+                    failed_drills.append(f"{name} ({server})")
             print_outcomes(name, outcomes, arguments.errors)
     if failed_drills:
         sys.exit(f"This checkout failed these drills: {', '.join(failed_drills)}.")

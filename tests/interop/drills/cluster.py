@@ -1,16 +1,18 @@
 """Three real members as in production, with mutual TLS on both ports and with users."""
 
 import re
+import resource
 import ssl
 import sys
 from collections.abc import Sequence
-from contextlib import closing
-from http.client import HTTPSConnection
+from contextlib import closing, suppress
+from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
 import grpc
 
-from tests.interop.clusters import RANGE, Members
+from tests.interop.application import APPLICATION, WITH_PAGE
+from tests.interop.clusters import PUT, RANGE, Members
 from tests.interop.fork_server import ROOT
 from tests.interop.releases import unpack_release
 from tests.interop.servers import CALL_SECONDS_MAX, Server, open_channel, reference_etcd, wait_until
@@ -18,6 +20,10 @@ from tests.interop.upgrading import AUTH
 from twistedetcd.pb import rpc_pb2 as pb
 
 CHECKOUT, ETCD = "checkout", "etcd"
+EMBEDDED = "embedded"
+"""This checkout, in an application that serves a page on the client port."""
+FULL_DISK_FILE_BYTES = 1_000_000
+"""No file grows beyond this on a full disk, which leaves space for the log."""
 USER, PASSWORD = "application", "example"
 
 
@@ -26,11 +32,13 @@ def find_program(server: str, directory: Path) -> Sequence[str]:
     Return the ``program`` for `Members`.
 
     Args:
-        server: `CHECKOUT`, `ETCD`, a released version, or a git revision.
+        server: `CHECKOUT`, `EMBEDDED`, `ETCD`, a released version, or a git revision.
         directory: Where to unpack the source of the last two; must not exist.
     """
     if server == CHECKOUT:
         return ()
+    if server == EMBEDDED:
+        return (*APPLICATION, WITH_PAGE)
     if server == ETCD:
         return [reference_etcd()]
     source = str(find_source(server, directory))
@@ -100,18 +108,33 @@ class SecureCluster(Members):
         call(AUTH + "UserAdd", pb.AuthUserAddRequest(name=user, password=PASSWORD))
         call(AUTH + "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=user))
 
-    def wait_until_serving(self) -> None:
-        """Wait until each live member has a leader, and has applied what is committed now."""
+    def wait_until_serving(self, *names: str) -> None:
+        """Wait until these members, or all live ones, have a leader, and have applied what is committed."""
 
         def all_serve() -> bool:
             try:
-                for name in self.live:
+                for name in names or self.live:
                     self[name].call(RANGE, pb.RangeRequest(key=b"absent"))
             except grpc.RpcError:
                 return False
             return True
 
         wait_until(all_serve, "each member to serve a linearizable read")
+
+    def fill_disk(self, name: str) -> None:
+        """Fail a member's file writes, and wait until it looks dead and the others serve without it."""
+        resource.prlimit(self[name].process.pid, resource.RLIMIT_FSIZE, (FULL_DISK_FILE_BYTES,) * 2)
+        with suppress(grpc.RpcError):  # The member fails before it can respond.
+            self[name].call(PUT, pb.PutRequest(key=b"filler", value=bytes(FULL_DISK_FILE_BYTES)))
+        wait_until(lambda: not self.is_alive(name), f"{name} to look dead")
+        self.wait_until_serving(*(other for other in self.live if other != name))
+
+    def is_alive(self, name: str) -> bool:
+        """Return whether a member passes its liveness probe."""
+        try:
+            return self.get(name, "/livez") == "ok\n"
+        except (OSError, HTTPException):
+            return False
 
     def open_channel(self, name: str) -> grpc.Channel:
         """Return a new gRPC connection of `USER` to a member.  It retries no call."""

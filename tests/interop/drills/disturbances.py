@@ -116,6 +116,12 @@ def kill_leader(target: Target) -> None:
     target.cluster.start(target.members[LEADER])
 
 
+def fill_disk(target: Target) -> None:
+    target.cluster.fill_disk(target.members[LEADER])
+    target.cluster.kill(target.members[LEADER])  # An embedding application still runs.
+    target.cluster.start(target.members[LEADER])
+
+
 def pause_quorum(seconds: float, target: Target) -> None:
     followers = [name for name in target.cluster.live if name != target.members[LEADER]]
     for name in followers:
@@ -158,6 +164,7 @@ DISTURBANCES = {
         reset_peer_connections, LONG_TIMEOUTS, [FORWARDED_WRITES], drop_forwarded_writes
     ),
     "kill-leader": Disturbance(kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES]),
+    "full-disk": Disturbance(fill_disk, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES]),
     "pause-2s": Disturbance(partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES)]),
     "pause-8s": Disturbance(
         partial(pause_quorum, 8), DEFAULT_TIMEOUTS, [MayFail([*WRITES, READS, RENEWALS], ROLES)]

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.drills.cluster import find_program
+from tests.interop.drills.cluster import CHECKOUT, EMBEDDED, find_program
 from tests.interop.drills.disturbances import DISTURBANCES
 from tests.interop.drills.drill import describe_failures, run_drill
 from tests.interop.drills.loads import BURST, READS, SMALL
@@ -50,10 +50,12 @@ class RuleTests(SynchronousTestCase):
 class DrillTests(SynchronousTestCase):
     """Has a test for each row of `DISTURBANCES`."""
 
+    server = CHECKOUT
+
 
 def add_drill_test(name):
     def test(self):
-        outcome = run_drill(DISTURBANCES[name], self.mktemp())
+        outcome = run_drill(DISTURBANCES[name], self.mktemp(), find_program(self.server, Path(self.mktemp())))
         self.assertEqual([], describe_failures(outcome.needless_failures))
 
     test.__name__ = f"test_{name.replace('-', '_')}_fails_only_the_calls_that_it_reaches"
@@ -62,6 +64,11 @@ def add_drill_test(name):
 
 for name in DISTURBANCES:
     add_drill_test(name)
+
+
+@if_long
+class EmbeddedDrillTests(DrillTests):
+    server = EMBEDDED
 
 
 @if_long
