@@ -747,7 +747,8 @@ class IApplierFactory(Interface):
     A plugin that adds an applier to the apply chain.  It must also provide `twisted.plugin.IPlugin`.
 
     ``--applier NAME:OPTION=VALUE,OPTION=VALUE`` inserts the applier between the permission checks and the
-    store.  Separate several appliers with spaces, outermost first.
+    store.  Separate several appliers with spaces, outermost first.  Appliers that only observe always come
+    before the others, so they also see the requests that another applier rejects.
 
     The applier is recreated at startup, when an alarm is raised or disarmed, and when authentication is
     enabled or disabled.  It therefore must not keep state that affects its results.

@@ -82,6 +82,7 @@ def main(port: int) -> None:
     factory = ClientPortFactory(reactor, Turn(reactor), METHODS)
     listening = reactor.listenTCP(port, factory, interface="127.0.0.1")
     print(f"listening on {listening.getHost().port}", flush=True)
+    reactor.addSystemEventTrigger("before", "shutdown", listening.stopListening)  # or clients would reconnect
     reactor.addSystemEventTrigger("before", "shutdown", factory.drain)
     reactor.run()
 

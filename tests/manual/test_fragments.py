@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
@@ -11,10 +12,11 @@ from zope.interface.verify import verifyObject
 
 from tests.manual import programs
 from tests.service.support import ServiceCase, config_of
-from twistedetcd import txn
+from twistedetcd import connect, txn
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import IApplierFactory
 from twistedetcd.member_data import applier_plugins
+from twistedetcd.protocols.grpc import Method
 from twistedetcd.service import EtcdService
 from twistedetcd.testing.applier import ApplierKit
 
@@ -68,7 +70,7 @@ class InterceptorTests(TestCase):
     @inlineCallbacks
     def test_interceptor_example_rejects_puts_and_allows_reads(self) -> Any:
         names: dict[str, Any] = {"EtcdService": EtcdService, "config": config_of(self.mktemp())}
-        exec(compile(programs("plugins.md")[-1], "plugins.md", "exec"), names)
+        exec(compile(programs("plugins.md")[-2], "plugins.md", "exec"), names)
         etcd = names["etcd"]
         etcd.startService()
         self.addCleanup(etcd.stopService)
@@ -76,3 +78,32 @@ class InterceptorTests(TestCase):
         self.assertIsNone((yield etcd.client.get(b"a")))
         refused = yield self.assertFailure(etcd.client.put(b"a", b"1"), EtcdError)
         self.assertEqual((Code.UNAVAILABLE, "only reads here"), (refused.code, str(refused)))
+
+
+class UserNameTests(ServiceCase):
+    """The function in docs/plugins.md that names an interceptor's caller."""
+
+    async def test_client_with_an_invalid_token_logs_in_again(self) -> None:
+        names: dict[str, Any] = {}
+        exec(compile(programs("plugins.md")[-1], "plugins.md", "exec"), names)
+        users = []
+
+        def build_interceptor(member, identity):
+            def around(path, served):
+                def put(call, raw):
+                    users.append(names["user_name"](identity, call))
+                    served.unary(call, raw)
+
+                return Method(unary=put) if path.endswith("/Put") else served
+
+            return SimpleNamespace(around=around)
+
+        etcd = await self.started("--bcrypt-cost=4", call_links=[build_interceptor])
+        await etcd.client.add_user("root", "secret")
+        await etcd.client.grant_role("root", "root")
+        await etcd.client.enable_auth()
+        endpoint = f"127.0.0.1:{etcd.client_ports[0].getHost().port}"
+        async with connect(endpoint, user="root", password="secret") as client:
+            client.channel.authenticator.token = "expired.1"
+            await client.put("key", "")
+        self.assertEqual([None, "root"], users)

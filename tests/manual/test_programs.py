@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 import sys
 from typing import Any
@@ -61,7 +62,7 @@ class EmbeddingTests(TestCase):
 
     @inlineCallbacks
     def test_embedding_docs_example_increments_its_counter_on_each_http_request(self) -> Any:
-        program, _ = programs("embedding.md")
+        program, *_ = programs("embedding.md")
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())
         with mock.patch("twistedetcd.Config.from_options", return_value=config):
@@ -81,8 +82,9 @@ class EmbeddingTests(TestCase):
     def test_child_service_of_the_member_can_write_while_it_stops(self) -> Any:
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())
+        program, _, child_service = programs("embedding.md")
         with mock.patch("twistedetcd.Config.from_options", return_value=config):
-            exec(compile("\n".join(programs("embedding.md")), "visits.tac", "exec"), names)
+            exec(compile(program + child_service, "visits.tac", "exec"), names)
         application = IService(names["application"])
         application.startService()
         yield names["etcd"].ready
@@ -93,6 +95,21 @@ class EmbeddingTests(TestCase):
         yield restarted.ready
         response = yield restarted.client.range(b"status")
         self.assertEqual([b"stopped"], [one.value for one in response.kvs])
+
+    async def test_on_fatal_of_the_example_ends_the_process(self) -> None:
+        program, with_on_fatal, _ = programs("embedding.md")
+        names: dict[str, Any] = {}
+        with mock.patch("twistedetcd.Config.from_options", return_value=config_of(self.mktemp())):
+            exec(compile(program + with_on_fatal, "visits.tac", "exec"), names)
+        etcd = names["etcd"]
+        etcd.startService()
+        self.addCleanup(etcd.stopService)
+        await etcd.ready
+        signalled: Deferred[int] = Deferred()
+        self.patch(signal, "raise_signal", signalled.callback)
+        with mock.patch("os.pwrite", side_effect=OSError(28, "No space left on device")):
+            await self.assertFailure(etcd.client.put("key", ""), StoppedError)
+        self.assertEqual(signal.SIGTERM, await signalled)
 
 
 ASYNCIO_HOST = """
