@@ -16,12 +16,13 @@ from tests.descriptors import HAS_PROC
 from tests.server.harness import MemberHarness
 from tests.tiers import extended
 from twistedetcd.api.metrics import Metrics
-from twistedetcd.api.metrics.calls import label
+from twistedetcd.api.metrics.calls import collect, label
 from twistedetcd.api.metrics.families import gauges, render_registry
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.pb import rpc_pb2
+from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.server import Request
 
@@ -158,6 +159,25 @@ class MetricsTests(SynchronousTestCase):
         self.assertEqual(2, found["etcd_server_client_requests_total{client_api_version=3.5,type=unary}"])
         watch = "grpc_method=Watch,grpc_service=etcdserverpb.Watch,grpc_type=bidi_stream"
         self.assertEqual(0, found[f"grpc_server_handled_total{{grpc_code=OK,{watch}}}"])
+
+    def test_cancelled_call_counts_as_unknown_only_if_it_is_a_write(self) -> None:
+        writes = ["KV/Put", "KV/Txn", "Lease/LeaseGrant", "Cluster/MemberUpdate", "Auth/UserAdd"]
+        others = ["KV/Range", "Watch/Watch", "Lease/LeaseKeepAlive", "Auth/Authenticate", "Lock/Lock"]
+        counters = CallCounters(label)
+        for name in writes + others:
+            headers = ((b":path", PATH_BY_NAME[name].encode()),)
+            calls = counters.counts_for_request(Request(None, None, b"", headers, None))
+            calls.refused.update([Code.CANCELLED, Code.UNKNOWN, Code.UNAVAILABLE])
+            calls.started = calls.refused.total()
+        [handled] = [family for family in collect(counters) if family.name.startswith("grpc_server_handled")]
+        for name in writes + others:
+            counts = {
+                sample.labels["grpc_code"]: sample.value
+                for sample in handled.samples
+                if "/{grpc_service}/{grpc_method}".format(**sample.labels) == PATH_BY_NAME[name]
+            }
+            expected = {"Unknown": 2} if name in writes else {"Unknown": 1, "Canceled": 1}
+            self.assertEqual({"OK": 0, "Unavailable": 1, **expected}, counts, name)
 
     def test_calls_of_unknown_methods_are_not_counted(self) -> None:
         self.assertIsNone(label(Request(None, None, b"", ((b":path", b"/etcdserverpb.KV/No"),), None)))

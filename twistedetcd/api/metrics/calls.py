@@ -10,6 +10,7 @@ from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counter, counters
 from twistedetcd.errors import Code
+from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.pb.services import METHODS, Method
 from twistedetcd.protocols.grpc import Request
 from twistedetcd.protocols.grpc.counting import CallCounters
@@ -20,6 +21,19 @@ _STATUS_CODE_LABELS = {
     for code in Code
 }
 _STREAM_KIND_BY_METHOD = {"Watch": "watch", "LeaseKeepAlive": "lease-keepalive"}
+_WRITE_PATHS = frozenset(
+    PATH_BY_NAME[f"{service}/{method}"]
+    for service, methods in (
+        ("KV", ["Put", "DeleteRange", "Txn", "Compact"]),
+        ("Lease", ["LeaseGrant", "LeaseRevoke"]),
+        ("Cluster", ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
+        ("Maintenance", ["Alarm"]),
+        ("Auth", ["AuthEnable", "AuthDisable"]),
+        ("Auth", ["UserAdd", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"]),
+        ("Auth", ["RoleAdd", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"]),
+    )
+    for method in methods
+)
 
 
 class CallCounterKey(NamedTuple):
@@ -53,7 +67,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         sent[path] += totals.handled[Code.OK] if unary else totals.sent
         versions["unary" if unary else "stream", key.client_version] += totals.started
         for code, count in totals.handled.items():
-            handled[path, code] += count
+            handled[path, _reported_code(path, code)] += count
     labels = {path: grpc_method_labels(method) for path, method in METHODS.items()}
     for name, text, values in (
         ("grpc_server_started_total", "gRPC calls started.", started),
@@ -97,6 +111,19 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         "Protobuf bytes sent in gRPC and JSON calls.",
         counters_.sent_bytes,
     )
+
+
+def _reported_code(path: str, code: Code) -> Code:
+    """
+    Return the status under which etcd counts a call that has ended with ``code``.
+
+    A client that times out cancels its call. etcd counts a cancelled write as ``Unknown``, and its alert on
+    failed requests relies on that, because the alert ignores ``Canceled``. Our counters know only the method,
+    so unlike in etcd, a read-only transaction counts as a write.
+    """
+    if code is Code.CANCELLED and path in _WRITE_PATHS:
+        return Code.UNKNOWN
+    return code
 
 
 def _grpc_type_label(method: Method) -> str:
