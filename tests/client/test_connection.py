@@ -531,6 +531,29 @@ class KeepaliveTests(ConnectionCase):
         self.clock.advance(PING_INTERVAL_SECONDS_MIN + PING_TIMEOUT_SECONDS)
         self.assertIn("ping timed out", self.connection.retire_reason)
 
+    def drain_after_unanswered_ping(self) -> Deferred[Any]:
+        """Return a call that is still in flight on the connection, which accepts no new calls."""
+        waiting = self.connection.call(RANGE, RangeRequest())
+        self.cancel_call_after(1.0)
+        self.clock.advance(PING_TIMEOUT_SECONDS - 0.5)
+        self.assertTrue(self.connection.can_open_stream)
+        self.clock.advance(0.5)
+        self.assertFalse(self.connection.can_open_stream)
+        return waiting
+
+    def test_call_in_flight_continues_if_the_ping_is_answered_late(self) -> None:
+        waiting = self.drain_after_unanswered_ping()
+        self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
+        self.clock.advance(PING_INTERVAL_SECONDS_MIN + 1.0)
+        self.connection.dataReceived(response_frames(1, RangeResponse()))
+        self.successResultOf(waiting)
+
+    def test_silent_connection_is_aborted_when_its_last_call_ends(self) -> None:
+        waiting = self.drain_after_unanswered_ping()
+        waiting.cancel()
+        self.failureResultOf(waiting, CancelledError)
+        self.assertTrue(self.transport.disconnected)
+
     def test_cancelling_a_call_within_a_round_trip_sends_no_ping(self) -> None:
         self.cancel_call_after(0.1)
         self.assertEqual([], self.sent(PING))

@@ -251,7 +251,7 @@ class Connection(Protocol):
         """When the first request after the server's last input was sent."""
         self._keepalive_timer = Timer(clock)
         self._liveness_timeout_timer = Timer(clock)
-        """Closes the connection unless the server responds to a liveness ping."""
+        """Retires and closes the connection unless the server responds to a liveness ping."""
         self._is_write_paused = self._is_closed = False
 
     # Calls.
@@ -321,7 +321,7 @@ class Connection(Protocol):
 
     def _on_call_timeout(self, call: Call, seconds: float) -> None:
         # Ping before the RPC ends: etcd penalizes pings on a connection without streams.
-        self._send_liveness_probe(self._keepalive_policy.timeout_seconds)
+        self._send_liveness_probe(drain_seconds=0.0)
         text = f"{self.authority} did not respond within {seconds:.3g} s"
         error = CallTimeoutError(f"{text}; the outcome of the request is not known")
         call.fail(Failure(error))
@@ -394,8 +394,7 @@ class Connection(Protocol):
         # Lease renewals and applications have timeouts of their own, and retry at once.
         if self._clock.seconds() - self._silent_since >= SILENCE_SECONDS_MIN:
             # The ping may wait behind another RPC's upload, so allow as much silence as the keepalive does.
-            policy = self._keepalive_policy
-            self._send_liveness_probe(policy.interval_seconds + policy.timeout_seconds)
+            self._send_liveness_probe(drain_seconds=self._keepalive_policy.interval_seconds)
         self._http2_connection.reset(stream, ErrorCode.CANCEL)
         self._flush_frames()
 
@@ -474,9 +473,12 @@ class Connection(Protocol):
             self.transport.write(b"".join(out))
             http2.resume_output()  # queue the next bounded chunk of any large request
         if self.retire_reason and not http2.streams and not self._is_closed:
-            self._fail_all_calls(self.retire_reason)
-            self.transport.unregisterProducer()
-            self.transport.loseConnection()
+            if self.is_unresponsive:  # A graceful close of TLS would wait for the server.
+                self._abort_connection(self.retire_reason)
+            else:
+                self._fail_all_calls(self.retire_reason)
+                self.transport.unregisterProducer()
+                self.transport.loseConnection()
         if self.on_activity is not None:
             self.on_activity()
 
@@ -495,16 +497,31 @@ class Connection(Protocol):
             self._check_keepalive,
         )
 
-    def _send_liveness_probe(self, timeout_seconds: float) -> None:
-        """Ping the server when an RPC is abandoned, because a frozen server keeps its connections open."""
+    def _send_liveness_probe(self, drain_seconds: float) -> None:
+        """
+        Ping the server when an RPC is abandoned, because a frozen server keeps its connections open.
+
+        Args:
+            drain_seconds: How much longer than the ping's timeout the RPCs in flight wait for any input.
+        """
         now = self._clock.seconds()
         if self._early_ping_count >= PING_STRIKES_MAX and now - self._last_ping_at < EARLY_PING_SECONDS:
             return
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
             if not self._liveness_timeout_timer.is_pending:  # a further ping must not extend the deadline
-                self._liveness_timeout_timer.start(timeout_seconds, self._abort_connection, "ping timed out")
+                timeout_seconds = self._keepalive_policy.timeout_seconds
+                self._liveness_timeout_timer.start(timeout_seconds, self._on_probe_timeout, drain_seconds)
             self._ping(now)
+
+    def _on_probe_timeout(self, drain_seconds: float) -> None:
+        reason = "ping timed out"
+        if drain_seconds and self.has_calls:
+            # A firewall may have dropped this connection, so a lease's next renewal needs a new connection.
+            self._liveness_timeout_timer.start(drain_seconds, self._abort_connection, reason)
+            self._stop_accepting_calls(reason)
+        else:
+            self._abort_connection(reason)
 
     def _ping(self, now: float) -> None:
         if now - self._last_ping_at < EARLY_PING_SECONDS:

@@ -1,0 +1,69 @@
+"""A lease outlives a connection that is dropped without notice, as by a firewall."""
+
+from itertools import product
+
+from tests.client.channelcase import ChannelCase
+from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH, Lease
+from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from twistedetcd.protocols.grpc.calls import Method
+
+
+class _Renewals:
+    """The server side of a keepalive stream.  A lease's ID is also its TTL."""
+
+    def __init__(self, call):
+        self._call = call
+
+    def message_received(self, message):
+        lease_id = LeaseKeepAliveRequest.FromString(message).ID
+        self._call.send(LeaseKeepAliveResponse(ID=lease_id, TTL=lease_id).SerializeToString())
+
+    def cancelled(self):
+        """Do nothing."""
+
+
+class SilentConnectionTests(ChannelCase):
+    def method(self, member, path):
+        return Method(stream=_Renewals) if path == LEASE_KEEPALIVE_RPC_PATH else super().method(member, path)
+
+    def start_lease(self, ttl_seconds):
+        return Lease(self.channel, self.clock, ttl_seconds, ttl_seconds)
+
+    def test_lease_survives_if_new_connections_work(self):
+        for members, ttl_seconds, is_busy in product([(1,), (1, 2, 3)], (15, 20, 30), (False, True)):
+            self.channel = self.open(*members)
+            lease = self.start_lease(ttl_seconds)
+            self.clock.advance(ttl_seconds / 3 - 0.5)
+            if is_busy:  # A response just before the renewal postpones the regular ping.
+                for _ in members:
+                    self.response_of(self.call(), 0.1)
+            for end in self.servers.network.ends:
+                end.pauseProducing()
+            self.clock.advance(ttl_seconds)
+            is_over = lease.is_over
+            lease.stop()
+            self.assertFalse(is_over, (members, ttl_seconds, is_busy))
+
+    def pause_member_during_calls(self, seconds):
+        """Assert that every call succeeds, although a renewal is cancelled early in the pause."""
+        self.channel = self.open(1)
+        lease = self.start_lease(1)
+        self.clock.advance(0.3)
+        self.connections_before = list(self.servers.network.ends)
+        self.servers.network.stall(1)
+        calls = []
+        for _ in range(seconds):
+            calls.append(self.call())
+            self.clock.advance(1)
+        self.servers.network.unstall(1)
+        lease.stop()
+        for call in calls:
+            self.response_of(call)
+
+    def test_pause_of_five_seconds_costs_no_call_and_no_connection(self):
+        self.pause_member_during_calls(5)
+        self.assertEqual(self.connections_before, self.servers.network.ends)
+
+    def test_pause_that_outlasts_the_ping_costs_no_call_and_leaves_one_connection(self):
+        self.pause_member_during_calls(9)
+        self.assertEqual(len(self.connections_before), len(self.servers.network.ends))
