@@ -51,6 +51,16 @@ class FrameTests(SynchronousTestCase):
             self.assertIn(f"invalid frame length {length}:", str(error))
         self.assertEqual([], list(FrameParser().receive(HELLO_BYTES_MAX.to_bytes(4, "big") + b"\5")))
 
+    def test_error_names_the_flag_only_if_a_higher_value_would_help(self) -> None:
+        for bytes_max, length, names_flag in (
+            (1 << 20, 2 << 20, True),
+            (1 << 20, 0, False),
+            (HELLO_BYTES_MAX, 2 << 20, False),
+        ):
+            data = length.to_bytes(4, "big") + bytes((FrameKind.MESSAGE,))
+            error = self.assertRaises(FrameError, list, FrameParser(bytes_max).receive(data))
+            self.assertEqual(names_flag, "--max-request-bytes" in str(error), error)
+
     def test_frames_before_an_oversized_one_are_delivered(self) -> None:
         """A new size limit applies from the next frame on."""
         frames, received = FrameParser(10), list[FrameKind]()

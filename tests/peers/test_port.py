@@ -167,7 +167,8 @@ class EstablishedConnectionTests(PeerPortCase):
             (frame(FrameKind.RPC_RESPONSE, bytes(7)), "RPC_RESPONSE frame is too short (7 bytes)"),
             (
                 (FRAME_BYTES_MAX + 1).to_bytes(4, "big") + b"\5",
-                f"invalid frame length {FRAME_BYTES_MAX + 1}:",
+                f"invalid frame length {FRAME_BYTES_MAX + 1}: expected 1 to {FRAME_BYTES_MAX} bytes; "
+                "if another member has a higher --max-request-bytes",
             ),
         ):
             self.logged.clear()

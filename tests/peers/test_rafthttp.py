@@ -232,6 +232,7 @@ class BadInputTests(AutoCase):
         self.clock.advance(3)
         self.assertGreater(self.transport.statistics()[THEIRS].received_failures, 2)
         self.assert_logged_once("larger than")
+        self.assert_logged_once("--max-request-bytes")
 
     def test_messages_that_arrive_with_the_end_of_a_stream_are_delivered(self):
         self.serve(response(200, encode(StreamType.APPEND, MESSAGE)))

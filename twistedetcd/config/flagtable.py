@@ -219,7 +219,13 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             Flag("max-snapshots", UINT_TYPE, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
             Flag("max-wals", UINT_TYPE, "5", "Number of WAL segment files to keep; 0 keeps all."),
             Flag("max-txn-ops", UINT_TYPE, "128", "Limit on the number of operations in one transaction."),
-            Flag("max-request-bytes", UINT_TYPE, "1572864", "Size limit of one client request, in bytes."),
+            Flag(
+                "max-request-bytes",
+                UINT_TYPE,
+                "1572864",
+                "Size limit of one client request, in bytes. Raise it on all members before you send larger "
+                "requests.",
+            ),
             Flag(
                 "max-concurrent-streams",
                 UINT32_TYPE,

@@ -15,6 +15,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from twistedetcd.interfaces import DirectoryIdentities
+from twistedetcd.peers.limits import FRAME_LIMIT_ADVICE
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, MessageType
 
 PROTOCOL_VERSION: Final = 1
@@ -101,7 +102,7 @@ class FrameParser:
             while end - offset >= FRAME_HEADER_BYTES:
                 length = int.from_bytes(data[offset : offset + 4], "big")
                 if not 0 < length <= self.bytes_max:
-                    raise FrameError(f"invalid frame length {length}: expected 1 to {self.bytes_max} bytes")
+                    raise FrameError(self._describe_invalid_length(length))
                 kind_byte = data[offset + 4]
                 if kind_byte >= len(_FRAME_KINDS):
                     raise FrameError(f"unknown frame kind {kind_byte}")
@@ -114,6 +115,12 @@ class FrameParser:
                 del buffer[:offset]
             else:
                 buffer += data[offset:]
+
+    def _describe_invalid_length(self, length: int) -> str:
+        text = f"invalid frame length {length}: expected 1 to {self.bytes_max} bytes"
+        if length > self.bytes_max > HELLO_BYTES_MAX:  # No flag changes the limit of the handshake.
+            return f"{text}; {FRAME_LIMIT_ADVICE}"
+        return text
 
 
 def frame(kind: FrameKind, *parts: bytes) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from enum import Enum
 
+from twistedetcd.peers.limits import FRAME_LIMIT_ADVICE
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType
 from twistedetcd.wire import decode_entry, decode_message, encode_message
 
@@ -114,7 +115,9 @@ class _RecordFormats:
 
     def _check_message_size(self, size: int) -> int:
         if size > self._message_bytes_max:
-            raise ValueError(f"Raft message is larger than {self._message_bytes_max} bytes")
+            raise ValueError(
+                f"Raft message is larger than {self._message_bytes_max} bytes; {FRAME_LIMIT_ADVICE}"
+            )
         return size
 
     def parse_message_record(self) -> _RecordParser:
