@@ -20,7 +20,7 @@ from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.warning_list import WarningList
 from twistedetcd.server.warnings import conditions
 from twistedetcd.server.warnings.clocks import ClockDriftMonitor
-from twistedetcd.server.warnings.quorum import FaultToleranceCheck
+from twistedetcd.server.warnings.quorum import FaultToleranceCheck, stuck_write_warnings
 from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.server.warnings.space import (
     BACKEND_DISK,
@@ -67,6 +67,7 @@ class Monitoring:
             partial(conditions.alarm_warnings, state.alarms),
             partial(conditions.stall_warnings, stalls),
             partial(conditions.pending_action_warnings, host.automatic_actions),
+            partial(stuck_write_warnings, state.cluster, consensus.node.raft),
             FaultToleranceCheck(clock.seconds, state.cluster, clustering.peers, consensus.node.raft),
             partial(
                 conditions.peer_proxy_warnings,

@@ -1,4 +1,4 @@
-"""The warning that one more failure would lose the quorum."""
+"""The warnings that one more failure would lose the quorum, and that no quorum acknowledges writes."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ from twistedetcd.server.warning_list import MemberWarning, WarningKind
 ABSENCE_SECONDS_MIN = 45.0
 """Longer than a restart or a promotion takes, and short enough for a warning within a minute."""
 FAULT_TOLERANT_VOTERS_MIN = 3
+STUCK_SECONDS_MIN = 45.0
+"""Far longer than a commit takes on a slow disk or link, and short enough for a warning within a minute."""
+STUCK_SUBJECT_PREFIX = "no commit after "
 
 
 class FaultToleranceCheck:
@@ -71,6 +74,28 @@ class FaultToleranceCheck:
         return {
             member_id for member_id, one in self._raft.status().progress.items() if one.match < required_index
         }
+
+
+def stuck_write_warnings(cluster: Cluster, raft: RawNode) -> Iterator[MemberWarning]:
+    """
+    Warn if this member leads, and its oldest uncommitted entry stays uncommitted.
+
+    `FaultToleranceCheck` cannot see that a majority lags, because the commit index then stands still.
+    """
+    status = raft.status()
+    if not status.progress or status.last_index == raft.committed or raft.is_sole_voter:
+        return  # A sole voter waits only for its disk, which has a warning of its own.
+    lagging_ids = {member_id for member_id, one in status.progress.items() if one.match <= raft.committed}
+    lagging = _join_names(one for one in cluster.voters if one.id in lagging_ids)
+    yield MemberWarning(
+        WarningKind.FAULT_TOLERANCE,
+        f"No write has committed for at least {STUCK_SECONDS_MIN:g} seconds, because the leader is waiting "
+        f"for {lagging}. Check the disk and network of {lagging}. A link with a wrong MTU can pass "
+        "heartbeats, but drop large packets.",
+        # Each commit changes the subject, which restarts the delay.  So a backlog that moves is never listed.
+        subject=f"{STUCK_SUBJECT_PREFIX}{raft.committed} in term {raft.term}",
+        delay_seconds=STUCK_SECONDS_MIN,
+    )
 
 
 def _join_names(members: Iterable[Member]) -> str:
