@@ -6,14 +6,16 @@ from functools import partial
 from tests.logs import captured_logs
 from tests.retries import case
 from tests.retries.case import WORK, RetryMixin
+from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.members import MembershipScenario
 from tests.simulation.restore_scenario import RestoreScenario
-from tests.tiers import extended
+from tests.tiers import extended, if_long
 from twistedetcd.backup import rehearsal, snapshots
 from twistedetcd.backup.writer import TimelineWriter
 from twistedetcd.errors import LongReadEndedError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest, LeaseGrantRequest
+from twistedetcd.server.auto.flag_comparison import FlagComparison
 from twistedetcd.server.revisions.autocompaction import AutoCompaction
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import defragmentation
@@ -257,3 +259,18 @@ class CorruptionCheckTests(MemberRetryMixin, MembershipScenario):
         fault.restore()
         with captured_logs() as events:
             self.wait_until(lambda: any("finished peer corruption" in one["log_format"] for one in events))
+
+
+@extended
+class FlagComparisonTests(MemberRetryMixin, AutoScenario):
+    flags = ("--heartbeat-interval=1000", "--election-timeout=5000")
+    attempts_per_minute_max = 7  # Each of three members asks two peers once a minute.
+
+    @if_long
+    def test_connected_peers_whose_addresses_do_not_resolve(self):
+        self.form()
+        self.count_calls(FlagComparison, "_compare")
+        self.cluster.machines_by_url.clear()
+        for machine in self.machines:
+            machine.kill()
+        self.assert_bounded()

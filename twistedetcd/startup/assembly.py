@@ -685,6 +685,7 @@ class MemberAssembly:
             sources.append(self.backups.warnings)
         if self.auto_membership is not None:
             sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
+            sources.append(self.auto_membership.flag_comparison.warnings)
             sources.append(self._build_seed_check(self.member.node))
         sources.append(self._applier_plugins.warnings)
 

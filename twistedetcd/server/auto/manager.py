@@ -12,6 +12,7 @@ from twistedetcd.cluster.member import Member
 from twistedetcd.errors import Code, DataMissingError, EtcdError, MemberRemovedError, StoppedError
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.auto.admission import Admission
+from twistedetcd.server.auto.flag_comparison import FlagComparison
 from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.messages import (
     CHANGE_REQUEST,
@@ -67,6 +68,7 @@ class AutoMembership:
 
     Attributes:
         promotion: Tells when this member has become a voter.
+        flag_comparison: Warns of peers with other seeds or another token.
     """
 
     def __init__(
@@ -85,6 +87,7 @@ class AutoMembership:
         self._rivals = RivalWatch(
             context, options.seeds, Requester(context.clock, send), self.status, self.handle_removal_notice
         )
+        self.flag_comparison = FlagComparison(context, requester, self.status)
         PromotionHandler(context, options.seeds)
         self.promotion = PromotionRequester(context, options.identity)
         self._poll_timer = Timer(context.clock)
@@ -106,6 +109,7 @@ class AutoMembership:
         self._context.refresh_waits()
         self.promotion.poll()
         self._rivals.poll()
+        self.flag_comparison.poll()
         self._release_if_possible()
         self._check_identity()
 
@@ -113,6 +117,7 @@ class AutoMembership:
         """Cancel the timer, this member's requests, and those that it is handling."""
         self._poll_timer.stop()
         self._rivals.stop()
+        self.flag_comparison.stop()
         for task in list(self._tasks):
             task.cancel()
 

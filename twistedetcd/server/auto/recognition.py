@@ -10,6 +10,9 @@ from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.conventions.history import is_fork
 from twistedetcd.server.auto.messages import State, Status
 
+SEEDS_FLAG = "--initial-cluster"
+TOKEN_FLAG = "--initial-cluster-token"
+
 
 def have_common_url(left: Iterable[str], right: tuple[str, ...]) -> bool:
     """Return whether two lists of peer URLs have one in common."""
@@ -26,11 +29,22 @@ def is_listed(member_id: int, status: Status) -> bool:
     return any(member.id == member_id for member in status.members)
 
 
+def find_different_flags(ours: Status, theirs: Status) -> tuple[str, ...]:
+    """Return the flags that all members of a cluster must share, but in which two processes differ."""
+    flags = []
+    if theirs.seed_urls and not are_equivalent_urls(theirs.seed_urls, ours.seed_urls):
+        flags.append(SEEDS_FLAG)
+    if theirs.token != ours.token:
+        flags.append(TOKEN_FLAG)
+    return tuple(flags)
+
+
 def describe_foreign_seeds(ours: Status, theirs: Status) -> str:
     """Return why a process is not configured for the same cluster, or an empty string."""
-    if theirs.token != ours.token:
+    flags = find_different_flags(ours, theirs)
+    if TOKEN_FLAG in flags:
         return "it has another --initial-cluster-token"
-    if theirs.seed_urls and not are_equivalent_urls(theirs.seed_urls, ours.seed_urls):
+    if SEEDS_FLAG in flags:
         return (
             f"it lists other seeds, {','.join(theirs.seed_urls)}, than {','.join(ours.seed_urls)}; "
             "give all members of a cluster the same --initial-cluster"

@@ -17,6 +17,7 @@ from itertools import count
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.testing.checks import Violation
 from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_SECONDS, Disasters
+from twistedetcd.testing.simulation.auto.flag_warnings import FlagWarningMonitor
 from twistedetcd.testing.simulation.auto.forks import take_backup
 from twistedetcd.testing.simulation.auto.key_files import OLD_KEY_FILE
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
@@ -50,6 +51,7 @@ class AutoSimulation(Simulation):
         self._losses = DataLosses(self.cluster, self._ledger)
         self._random = self.world.random("phases")
         SeedWarningMonitor(self.cluster)
+        FlagWarningMonitor(self.cluster)
 
     def _create_cluster(self, members: int, flags: Sequence[str]) -> AutoCluster:
         return AutoCluster(self.world, auto_configs(members, *flags), flags)

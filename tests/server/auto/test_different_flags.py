@@ -1,0 +1,24 @@
+"""Which differences between the flags of two members count."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.server.auto.messages import Status
+from twistedetcd.server.auto.recognition import SEEDS_FLAG, TOKEN_FLAG, find_different_flags
+
+A, B = "http://a:2380", "http://b:2380"
+
+
+class DifferentFlagTests(SynchronousTestCase):
+    def test_only_another_token_or_other_addresses_count(self):
+        ours = Status(token="t", seed_urls=(A, B))
+        for token, seed_urls, expected in (
+            ("t", (A, B), ()),
+            ("t", (B, A), ()),
+            ("t", (A, "http://b.:02380"), ()),
+            ("t", (), ()),  # Release 0.3.0 does not report its seeds.
+            ("t", (A,), (SEEDS_FLAG,)),
+            ("u", (A, B), (TOKEN_FLAG,)),
+            ("u", (A,), (SEEDS_FLAG, TOKEN_FLAG)),
+        ):
+            theirs = Status(token=token, seed_urls=seed_urls)
+            self.assertEqual(expected, find_different_flags(ours, theirs), theirs)
