@@ -11,19 +11,45 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.containers import DEPLOY, require
 from tests.interop.deployment.test_chart import MONITORING, render_object
+from tests.interop.monitoring.alerting import (
+    CALLS_FAILING,
+    CORE_SATURATED,
+    RULES_FILE,
+    SYMPTOM_ALERTS,
+    WATCHES_LATE,
+    format_series,
+)
 from tests.interop.servers import free_ports, our_server, run
 from tests.server.harness import MemberHarness
 from tests.tiers import if_long
 from twistedetcd.api.metrics import Metrics
+from twistedetcd.api.metrics.calls import grpc_method_labels
 from twistedetcd.pb.rpc_pb2 import NOSPACE, AlarmRequest, MemberAddRequest
+from twistedetcd.pb.rpcs import PATH_BY_NAME
+from twistedetcd.pb.services import METHODS
 
-RULES_FILE = DEPLOY / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]]
 MISSING = "TwistedetcdMembersMissing"
 MEMBER_ALERTS = [rule["alert"] for rule in RULES if rule["alert"] != MISSING]
 FIRING = 'count by (alertname, job) (ALERTS{alertstate="firing"})'
 FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds"
+CPU, INFO = "process_cpu_seconds_total{}", "twistedetcd_server_info{}"
+PENDING_EVENTS = "etcd_debugging_mvcc_pending_events_total{}"
+SLOW_WATCHES = "etcd_debugging_mvcc_slow_watcher_total{}"
+
+
+def handled(name: str, code: str) -> str:
+    """Return the series that counts the calls of a method, such as ``KV/Put``, with a status."""
+    labels = {**grpc_method_labels(METHODS[PATH_BY_NAME[name]]), "grpc_code": code}
+    return format_series("grpc_server_handled_total", labels)
+
+
 SERIES = {
+    handled("KV/Put", "Unknown"): ("9+0x60", "0+9x60"),
+    PENDING_EVENTS: ("0+0x60", "900+0x60"),
+    SLOW_WATCHES: ("0+0x60", "1+0x60"),
+    CPU: ("0+6x60", "0+60x60"),
+    INFO: ("1+0x60", "1+0x60"),
     "up{}": ("1+0x60", "0+0x60"),
     "process_start_time_seconds{}": ("-86400+0x60", "0+0x60"),
     "etcd_server_has_leader{}": ("1+0x60", "0+0x60"),
@@ -52,6 +78,60 @@ SERIES = {
     "twistedetcd_backup_failures_total{}": ("9+0x60", "0+1x60"),
 }
 """An hour of each series, in promtool's notation: from a healthy member, and from one with every problem."""
+SYMPTOM_CASES = {
+    "a quarter of the puts fail, beside many reads": (
+        {CALLS_FAILING},
+        {
+            handled("KV/Put", "Unknown"): "0+25x30",
+            handled("KV/Put", "OK"): "0+75x30",
+            handled("KV/Range", "OK"): "0+9000x30",
+        },
+    ),
+    **{
+        f"one {name} a minute ends with {code}": ({CALLS_FAILING}, {handled(name, code): "0+1x30"})
+        for name, code in (
+            ("KV/Range", "Canceled"),
+            ("KV/Range", "Internal"),
+            ("KV/Txn", "DeadlineExceeded"),
+            ("Lease/LeaseGrant", "Unknown"),
+            ("Lease/LeaseGrant", "Unavailable"),
+            ("Auth/Authenticate", "Canceled"),
+        )
+    },
+    **{
+        f"every {name} ends with {code}": (set(), {handled(name, code): "0+60x30"})
+        for name, code in (
+            ("Watch/Watch", "Canceled"),
+            ("Lease/LeaseKeepAlive", "Canceled"),
+            ("Lock/Lock", "Canceled"),
+            ("Election/Leader", "Unknown"),
+            ("Auth/Authenticate", "Unknown"),
+            ("KV/Put", "ResourceExhausted"),
+        )
+    },
+    "one failure on an idle cluster": (set(), {handled("KV/Put", "Unknown"): "0x5 1x25"}),
+    "an outage of three minutes": (set(), {handled("KV/Put", "Unknown"): "0x5 0+600x3 1800x20"}),
+    "a restart every three minutes fails the only call": (
+        set(),
+        {handled("KV/Put", "Unavailable"): "0x2 1x2 2x2 3x2 4x2 5x15"},
+    ),
+    "a restart every minute fails the calls of six seconds": (
+        set(),
+        {handled("KV/Put", "Unavailable"): "0+6x30", handled("KV/Put", "OK"): "0+54x30"},
+    ),
+    "a backlog of events lasts": ({WATCHES_LATE}, {PENDING_EVENTS: "101x6 0x24"}),
+    "a backlog becomes a slow watch": (
+        {WATCHES_LATE},
+        {PENDING_EVENTS: "900x3 0x27", SLOW_WATCHES: "0x2 1x3 0x24"},
+    ),
+    "a few events are always pending": (set(), {PENDING_EVENTS: "100x30", SLOW_WATCHES: "0x30"}),
+    "watches catch up in four minutes": (set(), {PENDING_EVENTS: "900x4 0x26", SLOW_WATCHES: "9x4 0x26"}),
+    "a member uses 90% of a core": ({CORE_SATURATED}, {CPU: "0+54x30", INFO: "1x30"}),
+    "a member uses 80% of a core": (set(), {CPU: "0+48x30", INFO: "1x30"}),
+    "a bulk load takes ten minutes": (set(), {CPU: "0+60x10 600x20", INFO: "1x30"}),
+    "Go etcd uses two cores": (set(), {CPU: "0+120x30"}),
+}
+"""The alerts that fire at any time in half an hour, and a member's series with a value for each minute."""
 
 
 class MetricNameTests(SynchronousTestCase):
@@ -78,7 +158,7 @@ class MetricNameTests(SynchronousTestCase):
     def test_every_metric_in_the_rules_is_exported(self) -> None:
         scrapes = self.scrape_a_process() + self.scrape_a_member_with_rare_events()
         exported = set(re.findall(r"^\w+", scrapes.decode(), re.MULTILINE))
-        selectors = re.sub(r"\{.*?\}", "", " ".join(rule["expr"] for rule in RULES))
+        selectors = re.sub(r"\{[^}]*\}|without \(\w+\)", "", " ".join(rule["expr"] for rule in RULES))
         named = set(re.findall(r"\b\w+_\w+\b(?!\()", selectors))
         self.assertEqual({series.partition("{")[0] for series in SERIES} - {"up"}, named)
         self.assertEqual(set(), named - exported)
@@ -92,6 +172,29 @@ class RuleTests(SynchronousTestCase):
         path = Path(self.mktemp())
         path.write_text(yaml.safe_dump({"rule_files": [str(rules_file)], "tests": [test]}))
         self.assertIn("SUCCESS", run("promtool", "test", "rules", str(path)))
+
+    @if_long
+    def test_symptom_alerts_only_if_it_is_severe_and_lasts(self) -> None:
+        """The cases are members of one job, so no member's series may affect another's alerts."""
+        require("promtool")
+        inputs = [
+            {"series": name.replace("{", f'{{job="etcd",instance="{case}",'), "values": values}
+            for case, (_, series) in SYMPTOM_CASES.items()
+            for name, values in series.items()
+        ]
+        fired = 'count by (alertname, instance) (max_over_time(ALERTS{alertstate="firing",job="etcd"}[30m]))'
+        samples = [
+            {"labels": f'{{alertname="{alert}",instance="{case}"}}', "value": 1}
+            for case, (alerts, _) in SYMPTOM_CASES.items()
+            for alert in alerts
+        ]
+        self.check(inputs, [{"expr": fired, "eval_time": "30m", "exp_samples": samples}])
+
+    def test_symptom_alerts_name_the_first_section_on_troubleshooting(self) -> None:
+        page = (DEPLOY.parent / "docs" / "troubleshooting.md").read_text()
+        heading = re.findall(r"^## (.+)", page, re.MULTILINE)[0]
+        naming = {rule["alert"] for rule in RULES if f'"{heading}"' in rule["annotations"]["action"]}
+        self.assertEqual(SYMPTOM_ALERTS, naming)
 
     @if_long
     def test_new_cluster_alerts_for_an_hour_even_if_the_seed_has_waited_longer(self) -> None:

@@ -1,5 +1,50 @@
 # Prometheus alert rules; see docs/deployment.md. They expect one job per cluster, with "etcd" in its name.
 groups:
+  # These rules watch what clients suffer, whatever the cause. The other groups watch known causes.
+  - name: twistedetcd-symptoms
+    rules:
+      - alert: TwistedetcdCallsFailing
+        # A client that times out cancels its call, which counts as Canceled, or as Unknown for a write.
+        # Streams, locks and elections are left out, because cancelling them is normal.
+        # In the Auth service, Unknown can be the caller's error, such as a password for a user who has none.
+        # Each method is judged by itself, so that successful reads do not hide failing writes.
+        # A rolling restart fails far less than a fifth of the calls, unless there are hardly any calls.
+        # The rule therefore also needs 0.01 failures a second, which one failure a minute exceeds.
+        expr: >
+          (
+            sum without (grpc_code) (
+              rate(grpc_server_handled_total{job=~".*etcd.*", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease|Auth)",
+                grpc_code=~"Canceled|DeadlineExceeded|Unavailable|Internal"}[5m])
+              or rate(grpc_server_handled_total{job=~".*etcd.*", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)",
+                grpc_code="Unknown"}[5m])
+            ) > 0.01
+          ) / sum without (grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 0.2
+        # One burst of failures stays in the rate for five minutes.
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls on {{ $labels.instance }} fail or time out."
+          action: See "Calls fail or are slow" under "Troubleshooting" in the manual.
+      - alert: TwistedetcdWatchesLate
+        # A busy member has a few revisions pending, and one burst or catch-up ends within five minutes.
+        # This is only a warning, because one client that has stopped reading also raises it.
+        expr: etcd_debugging_mvcc_pending_events_total > 100 or etcd_debugging_mvcc_slow_watcher_total > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Watches on {{ $labels.instance }} receive their events late.
+          action: See "Calls fail or are slow" under "Troubleshooting" in the manual.
+      - alert: TwistedetcdCoreSaturated
+        # A member serves all requests on one core. Go etcd uses many cores, so the second part leaves it out.
+        # The threshold is below 1, because even a saturated member sometimes waits for its disk.
+        # The rule misses a member that shares its core or has a lower CPU limit, and it counts an embedding application too.
+        expr: rate(process_cpu_seconds_total[5m]) > 0.85 and on (job, instance) twistedetcd_server_info
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a core, and can serve requests on only one."
+          action: See "Calls fail or are slow" under "Troubleshooting" in the manual.
+
   - name: twistedetcd-cluster
     rules:
       - alert: TwistedetcdMemberDown
