@@ -36,6 +36,7 @@ FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commi
 CPU, INFO = "process_cpu_seconds_total{}", "twistedetcd_server_info{}"
 PENDING_EVENTS = "etcd_debugging_mvcc_pending_events_total{}"
 SLOW_WATCHES = "etcd_debugging_mvcc_slow_watcher_total{}"
+REFUSED_PASSWORDS = 'twistedetcd_requests_refused_total{limit="passwords"}'
 
 
 def handled(name: str, code: str) -> str:
@@ -109,6 +110,19 @@ SYMPTOM_CASES = {
             ("KV/Put", "ResourceExhausted"),
         )
     },
+    "most logins are refused, because the queue of passwords is full": (
+        {CALLS_FAILING, "TwistedetcdOverloaded"},
+        {
+            handled("Auth/Authenticate", "Unknown"): "0+900x30",
+            handled("Auth/Authenticate", "Canceled"): "0+90x30",
+            handled("Auth/Authenticate", "OK"): "0+10x30",
+            REFUSED_PASSWORDS: "0+900x30",
+        },
+    ),
+    "logins fail by an error of the caller, long after the queue of passwords was full": (
+        set(),
+        {handled("Auth/Authenticate", "Unknown"): "0+60x30", REFUSED_PASSWORDS: "900x30"},
+    ),
     "one failure on an idle cluster": (set(), {handled("KV/Put", "Unknown"): "0x5 1x25"}),
     "an outage of three minutes": (set(), {handled("KV/Put", "Unknown"): "0x5 0+600x3 1800x20"}),
     "a restart every three minutes fails the only call": (

@@ -7,6 +7,7 @@ groups:
         # A client that times out cancels its call, which counts as Canceled, or as Unknown for a write.
         # Streams, locks and elections are left out, because cancelling them is normal.
         # In the Auth service, Unknown can be the caller's error, such as a password for a user who has none.
+        # "too many requests" is Unknown too, so that status does count while the member refuses passwords for load.
         # Each method is judged by itself, so that successful reads do not hide failing writes.
         # A rolling restart fails far less than a fifth of the calls, unless there are hardly any calls.
         # The rule therefore also needs 0.01 failures a second, which one failure a minute exceeds.
@@ -17,6 +18,10 @@ groups:
                 grpc_code=~"Canceled|DeadlineExceeded|Unavailable|Internal"}[5m])
               or rate(grpc_server_handled_total{job=~".*etcd.*", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)",
                 grpc_code="Unknown"}[5m])
+              or (
+                rate(grpc_server_handled_total{job=~".*etcd.*", grpc_service="etcdserverpb.Auth", grpc_code="Unknown"}[5m])
+                and on (job, instance) rate(twistedetcd_requests_refused_total{limit="passwords"}[5m]) > 0
+              )
             ) > 0.01
           ) / sum without (grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 0.2
         # One burst of failures stays in the rate for five minutes.
