@@ -498,7 +498,7 @@ class KeepaliveTests(ConnectionCase):
         self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
         self.assertFalse(self.connection.is_unresponsive)
         self.connection.call(RANGE, RangeRequest(), 1.0).addErrback(lambda _: None)
-        self.clock.advance(PING_TIMEOUT_SECONDS + 1.0)
+        self.clock.pump([1.0, PING_TIMEOUT_SECONDS])
         self.assertEqual(([], ""), (self.sent(PING), self.connection.retire_reason))
 
     def test_idle_connection_is_closed_if_the_ping_after_a_timeout_is_unanswered(self) -> None:
@@ -593,6 +593,23 @@ class KeepaliveTests(ConnectionCase):
             acknowledge_pings()
             self.cancel_call_after(1.0)
             acknowledge_pings()
+
+    def test_constant_cancellations_are_tolerated_by_a_server_that_tolerates_the_keepalive(self) -> None:
+        server = PingStrikes(ping_min_seconds=PING_INTERVAL_SECONDS_MIN)
+        pinged_at = []
+        for second in range(40):
+            self.cancel_call_after(1.0)
+            for ping in self.sent(PING):
+                pinged_at.append(second)
+                server.record_ping(second, has_calls=True, sent_since_ping=False)
+                self.connection.dataReceived(frame(PING, ACK, 0, ping.payload))
+        self.assertEqual([0, 5, 10, 20, 30], pinged_at)
+
+    def test_keepalive_sends_no_ping_while_a_liveness_ping_is_in_flight(self) -> None:
+        self.connection.call(RANGE, RangeRequest()).addErrback(lambda _: None)
+        self.cancel_call_after(PING_INTERVAL_SECONDS_MIN - 0.125)
+        self.clock.advance(0.125)
+        self.assertEqual(1, len(self.sent(PING)))
 
     def test_silence_soon_after_a_keepalive_ping_is_noticed(self) -> None:
         self.connection.call(RANGE, RangeRequest()).addErrback(lambda _: None)

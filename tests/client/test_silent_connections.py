@@ -2,7 +2,9 @@
 
 from itertools import product
 
-from tests.client.channelcase import ChannelCase
+from twisted.internet.defer import CancelledError
+
+from tests.client.channelcase import ChannelCase, never_respond
 from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH, Lease
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from twistedetcd.protocols.grpc.calls import Method
@@ -29,6 +31,14 @@ class SilentConnectionTests(ChannelCase):
     def start_lease(self, ttl_seconds):
         return Lease(self.channel, self.clock, ttl_seconds, ttl_seconds)
 
+    def survives_drop(self, lease):
+        for end in self.servers.network.ends:
+            end.pauseProducing()
+        self.clock.advance(lease.ttl_seconds)
+        is_over = lease.is_over
+        lease.stop()
+        return not is_over
+
     def test_lease_survives_if_new_connections_work(self):
         for members, ttl_seconds, is_busy in product([(1,), (1, 2, 3)], (15, 20, 30), (False, True)):
             self.channel = self.open(*members)
@@ -37,12 +47,21 @@ class SilentConnectionTests(ChannelCase):
             if is_busy:  # A response just before the renewal postpones the regular ping.
                 for _ in members:
                     self.response_of(self.call(), 0.1)
-            for end in self.servers.network.ends:
-                end.pauseProducing()
-            self.clock.advance(ttl_seconds)
-            is_over = lease.is_over
-            lease.stop()
-            self.assertFalse(is_over, (members, ttl_seconds, is_busy))
+            self.assertTrue(self.survives_drop(lease), (members, ttl_seconds, is_busy))
+
+    def test_lease_survives_a_drop_just_after_a_cancelled_call_whose_ping_was_answered(self):
+        self.handlers[1] = never_respond
+        for waits_seconds in ([6.5], [0.5, 6.0], [0.5] * 13):  # The renewal is due after 6.7 s.
+            self.channel = self.open(1)
+            lease = self.start_lease(20)
+            self.clock.advance(0.05)
+            for seconds in waits_seconds:
+                call = self.call()
+                self.clock.advance(seconds)
+                call.cancel()
+                self.failureResultOf(call, CancelledError)
+            self.clock.advance(0.05)
+            self.assertTrue(self.survives_drop(lease), waits_seconds)
 
     def pause_member_during_calls(self, seconds):
         """Assert that every call succeeds, although a renewal is cancelled early in the pause."""

@@ -47,8 +47,15 @@ KEEPALIVE_CHECK_SECONDS_MIN = 0.001
 """Minimum delay between keepalive checks, so that a rounded-down deadline cannot cause a busy loop."""
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
-EARLY_PING_SECONDS = 5.0
-"""Between two responses, a server tolerates only `PING_STRIKES_MAX` pings this soon after another."""
+EARLY_PING_SECONDS = PING_INTERVAL_SECONDS_MIN
+"""Between two responses, a server may tolerate only `PING_STRIKES_MAX` pings this soon after another."""
+PROBE_INTERVAL_SECONDS_MIN = 5.0
+"""
+Minimum time between two liveness pings, unless a response arrives between them.
+
+The connection may be dropped just after a ping was answered.  A longer interval would then cost a lease of
+20 s.  A shorter interval would use up the early pings between two of its renewals.
+"""
 SILENCE_SECONDS_MIN = 0.25
 """
 A server that has sent nothing this long after a request is pinged if the application cancels an RPC.
@@ -246,7 +253,7 @@ class Connection(Protocol):
         self._next_liveness_probe_at = clock.seconds()
         self._last_ping_at = -inf
         self._early_ping_count = 0
-        """How many pings the server holds against this connection."""
+        """How many pings the server may hold against this connection."""
         self._silent_since = inf
         """When the first request after the server's last input was sent."""
         self._keepalive_timer = Timer(clock)
@@ -490,7 +497,8 @@ class Connection(Protocol):
         if verdict is KeepaliveAction.ABORT:
             self._abort_connection("keepalive ping timed out")
             return
-        if verdict is KeepaliveAction.PING:
+        # The reply to a liveness ping in flight serves as well, and a second ping would count as early.
+        if verdict is KeepaliveAction.PING and not self.is_unresponsive:
             self._ping(now)
         self._keepalive_timer.start(
             max(self._keepalive_tracker.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN),
@@ -508,7 +516,7 @@ class Connection(Protocol):
         if self._early_ping_count >= PING_STRIKES_MAX and now - self._last_ping_at < EARLY_PING_SECONDS:
             return
         if now >= self._next_liveness_probe_at and not self._is_closed:
-            self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
+            self._next_liveness_probe_at = now + PROBE_INTERVAL_SECONDS_MIN
             if not self._liveness_timeout_timer.is_pending:  # a further ping must not extend the deadline
                 timeout_seconds = self._keepalive_policy.timeout_seconds
                 self._liveness_timeout_timer.start(timeout_seconds, self._on_probe_timeout, drain_seconds)
