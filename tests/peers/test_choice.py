@@ -90,6 +90,18 @@ class NoPeersTests(SynchronousTestCase):
 class ClockConvertingTransportTests(SynchronousTestCase):
     """An application-supplied transport that runs on the reactor's clock."""
 
+    def test_converted_time_changes_only_with_the_connection(self) -> None:
+        transport: Any = open_transport(config(), Clock())
+        active_times: dict[int, float] = {2: 40.0}
+        self.patch(transport, "active_since", active_times.get)
+        member_clock = Clock()
+        wrapper = ClockConvertingTransport(transport, lambda: 100.0, member_clock.seconds)
+        before = wrapper.active_since(2)
+        member_clock.advance(0.001)
+        self.assertEqual(before, wrapper.active_since(2))
+        active_times[2] = 100.0
+        self.assertEqual(0.001, wrapper.active_since(2))
+
     def test_peer_connection_time_is_converted_from_the_reactor_clock_to_the_member_clock(self) -> None:
         """Everything else is delegated to the wrapped transport."""
         transport: Any = open_transport(config(), Clock())

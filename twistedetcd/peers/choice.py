@@ -90,6 +90,8 @@ class ClockConvertingTransport:
         self._wrapped_transport = transport
         self._read_transport_clock = transport_seconds
         self._read_member_clock = member_seconds
+        self._original_since: dict[int, float] = {}
+        self._converted_since: dict[int, float] = {}
         directlyProvides(self, providedBy(transport))
 
     def __getattr__(self, name: str) -> Any:
@@ -107,7 +109,13 @@ class ClockConvertingTransport:
     def active_since(self, member: int) -> float | None:
         """Return when a peer became active, on the member's clock, or ``None`` if it is inactive."""
         since: float | None = self._wrapped_transport.active_since(member)
-        return None if since is None else self._read_member_clock() - (self._read_transport_clock() - since)
+        if since is None:
+            return None
+        # Callers identify a connection by this time, and each conversion gives a slightly different result.
+        if since != self._original_since.get(member):
+            self._original_since[member] = since
+            self._converted_since[member] = self._read_member_clock() - (self._read_transport_clock() - since)
+        return self._converted_since[member]
 
 
 def open_peer_network(config: Config, reactor: Any) -> PeerNetwork:
