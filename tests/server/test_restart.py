@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from twisted.internet.task import Clock
-from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import HeldWAL, MemberHarness, RecordingBackend
 from tests.tiers import extended
 from twistedetcd.apply import request as kinds
-from twistedetcd.errors import Code, EtcdError, MemberError, StoppedError
+from twistedetcd.errors import Code, MemberError, StoppedError
 from twistedetcd.interfaces import Batch
 from twistedetcd.pb.rpc_pb2 import (
     AlarmRequest,
@@ -26,7 +22,6 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.scheduler import CompactionQueue, Scheduler
 from twistedetcd.server.start.bootstrap import (
     ConsistentIndex,
     check_backend_lists_member,
@@ -266,102 +261,3 @@ class CompactionTests(SynchronousTestCase):
         self.assertEqual(
             (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"), future.outcome
         )
-
-
-class SchedulerTests(SynchronousTestCase):
-    """Long-running tasks take turns, pause between slices, and can be aborted."""
-
-    def setUp(self) -> None:
-        self.clock = Clock()
-        self.log: list[Any] = []
-
-    def work(self, name: str, slices: int, error: Exception | None = None) -> Any:
-        """Yield ``slices`` times, then return ``name`` or raise ``error``."""
-        for number in range(slices):
-            self.log.append((name, number))
-            yield
-        if error is not None:
-            raise error
-        return name
-
-    def test_scheduled_tasks_start_asynchronously_and_run_round_robin(self) -> None:
-        slices = Scheduler(self.clock, 1.0)
-        first, second = slices.run(self.work("a", 2)), slices.run(self.work("b", 1))
-        self.assertEqual([], self.log)
-        self.clock.pump([1.0] * 5)
-        self.assertEqual([("a", 0), ("b", 0), ("a", 1)], self.log)
-        self.assertEqual("a", self.successResultOf(first))
-        self.assertEqual("b", self.successResultOf(second))
-        self.assertEqual([], self.clock.getDelayedCalls())
-
-    def test_failing_task_does_not_affect_other_tasks(self) -> None:
-        slices = Scheduler(self.clock)
-        bad, good = slices.run(self.work("a", 1, EtcdError("x"))), slices.run(self.work("b", 3))
-        self.clock.pump([0] * 9)
-        self.failureResultOf(bad, EtcdError)
-        self.assertEqual("b", self.successResultOf(good))
-
-    def test_tasks_beyond_the_running_limit_start_in_order_of_arrival(self) -> None:
-        slices = Scheduler(self.clock, running_max=2)
-        tasks = [slices.run(self.work(name, 2)) for name in "abcd"]
-        self.clock.pump([0] * 12)
-        self.assertEqual(["a", "b", "c", "d"], [self.successResultOf(work) for work in tasks])
-        order = "".join(name for name, _ in self.log)
-        self.assertEqual("ababcdcd", order)
-
-    def test_stop_fails_running_tasks_and_rejects_new_ones(self) -> None:
-        slices = Scheduler(self.clock, 1.0)
-        tasks = [slices.run(self.work(name, 3)) for name in "abc"]
-        self.clock.pump([1.0] * 2)
-        slices.stop()
-        for work in [*tasks, slices.run(self.work("d", 1))]:
-            self.failureResultOf(work, StoppedError)
-        self.assertEqual([], self.clock.getDelayedCalls())
-        self.assertEqual([("a", 0), ("b", 0)], self.log)
-
-
-class CompactionQueueTests(SynchronousTestCase):
-    """Compactions run sequentially, and `when_idle` fires when all have finished."""
-
-    def setUp(self) -> None:
-        self.clock, self.log = Clock(), []
-        self.failures: list[Failure] = []
-        self.slices = Scheduler(self.clock, 1.0)
-        self.queue = CompactionQueue(self.slices, self.failures.append, lambda: 0.0)
-
-    def work(self, name: str, error: Exception | None = None) -> Any:
-        """Two slices."""
-        for number in range(2):
-            self.log.append((name, number))
-            yield
-        if error is not None:
-            raise error
-
-    def test_compactions_run_one_after_another(self) -> None:
-        self.successResultOf(self.queue.when_idle())
-        for name in "ab":
-            self.queue.add(1, self.work(name))
-        idle = self.queue.when_idle()
-        self.clock.pump([1.0] * 5)
-        self.assertNoResult(idle)
-        self.clock.pump([1.0])
-        self.successResultOf(idle)
-        self.assertEqual([("a", 0), ("a", 1), ("b", 0), ("b", 1)], self.log)
-        self.queue.add(3, self.work("c"))
-        self.assertNoResult(self.queue.when_idle())
-
-    def test_stop_fails_current_and_later_waits_for_compaction(self) -> None:
-        self.queue.add(1, self.work("a"))
-        idle = self.queue.when_idle()
-        self.slices.stop()
-        self.failureResultOf(idle, StoppedError)
-        self.failureResultOf(self.queue.when_idle(), StoppedError)
-        self.assertEqual([], self.failures)
-
-    def test_failing_compaction_is_reported_as_fatal(self) -> None:
-        self.queue.add(1, self.work("a", KeyError("record")))
-        idle = self.queue.when_idle()
-        self.clock.pump([1.0] * 3)
-        self.failureResultOf(idle, StoppedError)
-        [failure] = self.failures
-        failure.trap(KeyError)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
-from twistedetcd.errors import StoppedError
+from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import Work
 from twistedetcd.server.scheduler import (
     PAUSED_READS_MAX,
@@ -19,6 +20,58 @@ from twistedetcd.server.scheduler import (
     Scheduler,
 )
 from twistedetcd.util.work import begin
+
+
+class SchedulerTests(SynchronousTestCase):
+    """Long-running tasks take turns, pause between slices, and can be aborted."""
+
+    def setUp(self) -> None:
+        self.clock = Clock()
+        self.log: list[Any] = []
+
+    def work(self, name: str, slices: int, error: Exception | None = None) -> Any:
+        """Yield ``slices`` times, then return ``name`` or raise ``error``."""
+        for number in range(slices):
+            self.log.append((name, number))
+            yield
+        if error is not None:
+            raise error
+        return name
+
+    def test_scheduled_tasks_start_asynchronously_and_run_round_robin(self) -> None:
+        slices = Scheduler(self.clock, 1.0)
+        first, second = slices.run(self.work("a", 2)), slices.run(self.work("b", 1))
+        self.assertEqual([], self.log)
+        self.clock.pump([1.0] * 5)
+        self.assertEqual([("a", 0), ("b", 0), ("a", 1)], self.log)
+        self.assertEqual("a", self.successResultOf(first))
+        self.assertEqual("b", self.successResultOf(second))
+        self.assertEqual([], self.clock.getDelayedCalls())
+
+    def test_failing_task_does_not_affect_other_tasks(self) -> None:
+        slices = Scheduler(self.clock)
+        bad, good = slices.run(self.work("a", 1, EtcdError("x"))), slices.run(self.work("b", 3))
+        self.clock.pump([0] * 9)
+        self.failureResultOf(bad, EtcdError)
+        self.assertEqual("b", self.successResultOf(good))
+
+    def test_tasks_beyond_the_running_limit_start_in_order_of_arrival(self) -> None:
+        slices = Scheduler(self.clock, running_max=2)
+        tasks = [slices.run(self.work(name, 2)) for name in "abcd"]
+        self.clock.pump([0] * 12)
+        self.assertEqual(["a", "b", "c", "d"], [self.successResultOf(work) for work in tasks])
+        order = "".join(name for name, _ in self.log)
+        self.assertEqual("ababcdcd", order)
+
+    def test_stop_fails_running_tasks_and_rejects_new_ones(self) -> None:
+        slices = Scheduler(self.clock, 1.0)
+        tasks = [slices.run(self.work(name, 3)) for name in "abc"]
+        self.clock.pump([1.0] * 2)
+        slices.stop()
+        for work in [*tasks, slices.run(self.work("d", 1))]:
+            self.failureResultOf(work, StoppedError)
+        self.assertEqual([], self.clock.getDelayedCalls())
+        self.assertEqual([("a", 0), ("b", 0)], self.log)
 
 
 class CancelTests(SynchronousTestCase):

@@ -13,20 +13,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, StoppedError
-from twistedetcd.interfaces import IKV, Work
-from twistedetcd.util.log_events import log_event, seconds
-from twistedetcd.util.logger import Logger
+from twistedetcd.interfaces import Work
 from twistedetcd.util.pacing import TimeBudget
-from twistedetcd.util.statistics import Histogram
 from twistedetcd.util.timer import Timer
 
 RUNNING_READS_MAX = 8  # running reads of applications
@@ -36,8 +33,6 @@ TRIAL_SLICES_MAX = 8
 PAUSED_READS_MAX = 8  # waiting reads that keep their progress
 TURNS_PER_INSPECTION = 8  # while there is other work, inspection gets one in this many turns
 URGENT_PAUSE_SECONDS = 0.001  # not 0, because a compaction also yields to wait for a reader or a commit
-RUNNING_HASHES_MAX = 16
-"""How many of the member's own hashes hold a backend read transaction. Further ones open it later."""
 
 
 @dataclass(eq=False)
@@ -211,7 +206,7 @@ class Scheduler:
             self._paused_tasks.add(task)
         else:
             task.work.close()
-            task.work = _start_work_lazily(task.restart)
+            task.work = start_work_lazily(task.restart)
 
     def _start_waiting_tasks(self, queue: _TaskQueue, connection: Hashable) -> None:
         self._paused_tasks.difference_update(queue.start_waiting_tasks(connection))
@@ -313,174 +308,6 @@ def _fail_tasks(tasks: list[_ScheduledTask], error: EtcdError) -> None:
             task.done.errback(error)
 
 
-def _start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
+def start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
     """Return work that holds nothing until its first slice."""
     return (yield from start())
-
-
-class StoreHasher:
-    """
-    Computes store hashes, and records how long they take.
-
-    Attributes:
-        duration_histogram: Duration of the hashes of the key-value history.
-        state_duration_histogram: Duration of the hashes of all replicated state.
-    """
-
-    def __init__(self, scheduler: Scheduler, store: IKV, now: Callable[[], float]) -> None:
-        self._scheduler = scheduler
-        self._store = store
-        self._now = now
-        self.duration_histogram = Histogram(0.01, 2, 15)
-        self.state_duration_histogram = Histogram(0.01, 2, 15)
-        self._hashes_in_flight = 0
-
-    def hash(self, revision: int) -> Deferred[Any]:
-        """
-        Hash the store for a corruption check; fires with a `twistedetcd.mvcc.hash.KeyValueHash`.
-
-        It is never refused for load, and does not wait for clients' reads.
-
-        Raises:
-            CompactedError: The revision was compacted.
-            FutureRevisionError: The revision does not exist yet.
-            StoppedError: The member is stopping.
-        """
-        if self._scheduler.stopped:
-            raise StoppedError
-        if self._hashes_in_flight < RUNNING_HASHES_MAX:
-            hashing = self._store.hash(revision)
-        else:
-            hashing = _start_work_lazily(lambda: self._store.hash(revision))
-        self._hashes_in_flight += 1
-        return self._scheduler.run(hashing, self, is_bulk=True).addBoth(self._on_hash_finished, self._now())
-
-    def _on_hash_finished(self, result: Any, began: float) -> Any:
-        self._hashes_in_flight -= 1
-        self.duration_histogram.add(self._now() - began)
-        return result
-
-    def hash_in_slices(self, revision: int) -> Work[Any]:
-        """Return the work of a hash that a client requested, to be scheduled with its other reads."""
-        if self._scheduler.stopped:
-            raise StoppedError
-        began = self._now()
-        result = yield from self._store.hash(revision)
-        self.duration_histogram.add(self._now() - began)
-        return result
-
-    def hash_state_in_slices(self, hash_other_state: Callable[[int], Work[int]]) -> Work[int]:
-        """Like `hash_in_slices`, but ``hash_other_state`` continues the checksum of the keys."""
-        if self._scheduler.stopped:
-            raise StoppedError
-        began = self._now()
-        keys = yield from self._store.hash(0)
-        checksum = yield from hash_other_state(keys.hash)
-        self.state_duration_histogram.add(self._now() - began)
-        return checksum
-
-
-class CompactionQueue:
-    """
-    Runs compactions sequentially. An error is passed to ``on_fatal_error``, which must stop the member.
-
-    Attributes:
-        slice_ms_histogram: Duration of each slice.
-        duration_ms_histogram: Duration of whole compactions, pauses included.
-        last_finished_at: When the last compaction finished; ``None`` if none has since startup.
-    """
-
-    _log = Logger()
-
-    def __init__(
-        self, scheduler: Scheduler, on_fatal_error: Callable[[Failure], None], now: Callable[[], float]
-    ) -> None:
-        self._scheduler = scheduler
-        self._on_fatal_error = on_fatal_error
-        self._now = now
-        self.slice_ms_histogram = Histogram(1, 2, 13)
-        self.duration_ms_histogram = Histogram(100, 2, 14)
-        self.last_finished_at: float | None = None
-        self._pending_compactions: deque[Work[None]] = deque()
-        self._idle_waiters: list[Deferred[None]] = []
-        self._is_compacting = False
-        self._is_stopped = False
-
-    def add(self, revision: int, work: Work[None]) -> None:
-        """Queue the work of a compaction; its revision is above all earlier ones."""
-        self._pending_compactions.append(self._run_timed_compaction(revision, work))
-        if not self._is_compacting:
-            self._start_next_compaction()
-
-    @property
-    def has_backlog(self) -> bool:
-        """Whether a compaction waits for an earlier one to end."""
-        return bool(self._pending_compactions)
-
-    def set_urgent(self, is_urgent: bool) -> None:
-        """Shorten the pauses between slices, with which writes can outrun a compaction, or restore them."""
-        self._scheduler.set_urgent(is_urgent)
-
-    def _run_timed_compaction(self, revision: int, work: Work[None]) -> Work[None]:
-        """Run a compaction's work, recording and logging its duration."""
-        began = at = self._now()
-        for _ in work:
-            self.slice_ms_histogram.add((self._now() - at) * 1000)
-            yield
-            at = self._now()
-        self.last_finished_at = self._now()
-        took = self.last_finished_at - began
-        self.duration_ms_histogram.add(took * 1000)
-        log_event(
-            self._log.info, "finished scheduled compaction", compact_revision=revision, took=seconds(took)
-        )
-
-    def when_idle(self) -> Deferred[None]:
-        """Wait for the queued compactions; fails with `StoppedError` if the member stops first."""
-        if self._is_stopped:
-            return fail(StoppedError())
-        if not self._is_compacting:
-            return succeed(None)
-        done: Deferred[None] = Deferred()
-        self._idle_waiters.append(done)
-        return done
-
-    def stop(self) -> None:
-        """Stop compacting; the next start resumes the work."""
-        self._is_stopped = True
-        self._scheduler.stop()
-
-    def aborting(self) -> AbstractContextManager[None]:
-        """
-        Drop all compactions, because the block replaces the store.
-
-        Callers of `when_idle` see success after the block, and after the compactions that it adds.
-        """
-        self._pending_compactions.clear()
-        return self._scheduler.aborting(_CompactionObsoleteError())
-
-    def _start_next_compaction(self, _: object = None) -> None:
-        self._is_compacting = bool(self._pending_compactions)
-        if self._is_compacting:
-            self._scheduler.run(self._pending_compactions.popleft()).addCallbacks(
-                self._start_next_compaction, self._on_compaction_failure
-            )
-            return
-        idle, self._idle_waiters = self._idle_waiters, []
-        for done in idle:
-            done.callback(None)
-
-    def _on_compaction_failure(self, failure: Failure) -> None:
-        if failure.check(_CompactionObsoleteError):
-            self._start_next_compaction()
-            return
-        self._is_stopped = True
-        idle, self._idle_waiters = self._idle_waiters, []
-        for done in idle:
-            done.errback(StoppedError())
-        if not failure.check(StoppedError):
-            self._on_fatal_error(failure)
-
-
-class _CompactionObsoleteError(EtcdError):
-    """A compaction was aborted because a snapshot replaced the store."""

@@ -94,7 +94,7 @@ from twistedetcd.server.revisions.revision_times import (
     RevisionSampler,
     RevisionTimes,
 )
-from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
+from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.start.bootstrap import read_consistent_index
 from twistedetcd.server.start.root_password import RootPasswordSetup
 from twistedetcd.server.storage.committer import (
@@ -104,10 +104,12 @@ from twistedetcd.server.storage.committer import (
     BatchLimits,
     Committer,
 )
+from twistedetcd.server.storage.compaction_queue import CompactionQueue
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPolicy, SnapshotSource
+from twistedetcd.server.storage.store_hasher import StoreHasher
 from twistedetcd.server.warning_list import WarningSource
 from twistedetcd.server.warnings.conditions import rival_warnings
 from twistedetcd.startup.coordination import (

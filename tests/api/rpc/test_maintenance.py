@@ -15,7 +15,8 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code
 from twistedetcd.mvcc import hash as hash_module
 from twistedetcd.pb import rpc_pb2
-from twistedetcd.server.scheduler import PAUSED_READS_MAX, RUNNING_HASHES_MAX, RUNNING_INSPECTIONS_MAX
+from twistedetcd.server.scheduler import PAUSED_READS_MAX, RUNNING_INSPECTIONS_MAX
+from twistedetcd.server.storage.store_hasher import RUNNING_HASHES_MAX
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 HASH = "/etcdserverpb.Maintenance/Hash"

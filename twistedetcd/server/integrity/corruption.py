@@ -32,7 +32,7 @@ from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.messaging.peer_rpcs import HASH_KV_RPC
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
-from twistedetcd.server.scheduler import StoreHasher
+from twistedetcd.server.storage.store_hasher import StoreHasher
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer

@@ -1,1 +1,1 @@
-"""Maintenance of the backend: commits, snapshots, quota and defragmentation."""
+"""Maintenance of the backend: commits, compactions, hashes, snapshots, quota and defragmentation."""
