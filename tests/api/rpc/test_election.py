@@ -9,6 +9,7 @@ from tests.api.rpc.test_lock import QueueCase
 from twistedetcd.api.rpc import observe
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
+from twistedetcd.mvcc import watch
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.pb.v3election_pb2 import (
     CampaignRequest,
@@ -171,6 +172,14 @@ class ObserveTests(ElectionCase):
         self.campaign(3, b"three")
         self.assertEqual([(b"n/3", b"three", 7)], self.observed(call))
         self.assertFalse(call.done)
+
+    def test_observe_reports_only_the_leaders_values_from_merged_revisions(self) -> None:
+        self.patch(watch, "EVENT_DELIVERIES_PER_SLICE", 1)
+        call = self.observe()
+        for key, value in ((b"other", b""), (b"n/1", b"one"), (b"n/2", b"two"), (b"n/1", b"uno")):
+            self.member.store.put(key, value)
+        self.member.watches.publish()
+        self.assertEqual([(b"n/1", b"one", 3), (b"n/1", b"uno", 5)], self.observed(call))
 
     def test_observe_response_has_a_complete_header(self) -> None:
         self.grant(1)

@@ -26,6 +26,7 @@ from twistedetcd.apply import irregular, request, responses, store, txn
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.store import Store
+from twistedetcd.mvcc.watch_merge import RevisionMerge
 from twistedetcd.pb.queues import delete_candidate_request
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest
 from twistedetcd.raft import leader as raft_leader
@@ -105,6 +106,9 @@ CAUGHT: Mapping[str, Caught] = {
         (ABANDONED_WRITE,), ("stalled-wal",), (1, 2, 3, 4)
     ),
     "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (2, 1, 3), seconds=10.0),
+    "detects_revision_skipped_in_a_merged_response": Caught(
+        (Rule.RELIABLE,), ("kill",), (14, 19, 20, 2, 7), seconds=10.0
+    ),
     "detects_watch_header_ahead_of_its_events": Caught(
         (Rule.RESUMABLE_BY_HEADER,), ("kill",), (6, 3, 7, 10), seconds=10.0
     ),
@@ -323,6 +327,16 @@ class MutationTests(SynchronousTestCase):
             create(stream, request)
 
         self.patch(WatchStream, "_create_watch", late)
+        self.assert_caught()
+
+    def test_detects_revision_skipped_in_a_merged_response(self) -> None:
+        add = RevisionMerge.add
+
+        def skip_for_clients(merge, additions, change_count) -> None:
+            # The simulation records the true history with a watch on all keys.
+            add(merge, {group: batch for group, batch in additions.items() if group.end == b""}, change_count)
+
+        self.patch(RevisionMerge, "add", skip_for_clients)
         self.assert_caught()
 
     def test_detects_watch_header_ahead_of_its_events(self) -> None:
