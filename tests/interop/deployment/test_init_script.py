@@ -80,6 +80,5 @@ class InitScriptTests(SynchronousTestCase):
         self.assertFalse(self.is_listening())
         self.assertEqual(NOT_RUNNING, self.run_script("status"))
 
-    def test_migration_guide_gives_the_same_settings(self):
-        for line in SETTINGS.splitlines():
-            self.assertIn(f"`{line}`", section(DOCS / "migrating.md", "Swapping the binary"))
+    def test_migration_guide_links_to_the_settings(self):
+        self.assertIn("(tools.md#init-scripts)", section(DOCS / "migrating.md", "Swapping the binary"))
