@@ -99,6 +99,17 @@ class LoginTests(ChannelCase):
         self.handlers[AUTHENTICATE] = failing_with(NoLeaderError(), TooManyRequestsError())
         self.response_of(self.call())
 
+    def test_refused_login_is_repeated_even_for_an_rpc_that_must_not_be(self) -> None:
+        self.handlers[AUTHENTICATE] = failing_with(TooManyRequestsError())
+        path = "/v3lockpb.Lock/Lock"
+        self.response_of(self.channel.call(path, METHODS[path].request(name=b"lock")))
+
+    def test_login_that_is_refused_until_the_deadline_is_a_timeout_that_names_its_cause(self) -> None:
+        self.handlers[AUTHENTICATE] = failing_with(*[TooManyRequestsError()] * 1000)
+        error = self.error_of(self.call(), UnsentError, CALL_SECONDS)
+        self.assertIsInstance(error, TimeoutError)
+        self.assertEqual("cannot log in as u: etcdserver: too many requests", str(error))
+
     def test_rpc_waiting_for_a_shared_login_keeps_its_own_deadline(self) -> None:
         self.handlers[AUTHENTICATE] = never_respond
         slow_call = self.call(PUT_PATH, 60.0)

@@ -8,9 +8,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.client.retry import UnsentError
+from twistedetcd.client.retry import UnsentError, is_transient_error
 from twistedetcd.client.waiting import Waiters
-from twistedetcd.errors import AuthNotEnabledError, Code, EtcdError
+from twistedetcd.errors import AuthNotEnabledError, EtcdError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 AUTHENTICATE_RPC_PATH = "/etcdserverpb.Auth/Authenticate"
 CHANGE_PASSWORD_RPC_PATH = "/etcdserverpb.Auth/UserChangePassword"
-_NO_RESPONSE_STATUS_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
 class PasswordAuthenticator:
@@ -75,7 +74,7 @@ class PasswordAuthenticator:
             self.token = ""
             return
         error = failure.value
-        if isinstance(error, EtcdError) and error.code in _NO_RESPONSE_STATUS_CODES:
+        if isinstance(error, EtcdError) and is_transient_error(error):
             # The RPCs waiting for the token were never sent, so they are safe to retry.
             raise UnsentError(f"cannot log in as {self._authenticate_request.name}: {error}") from error
         failure.raiseException()

@@ -180,6 +180,7 @@ class MemberAssembly:
             config.bcrypt_cost,
             host.randrange,
             lambda: self._overload_rejections.refuse("passwords"),
+            host.clock.seconds,
         )
         activity = BackendActivity()
         self.turn = Turn(host.clock, give_way=host.yield_cpu)

@@ -22,6 +22,7 @@ from twistedetcd.api.http.gateway.mapping import (
     parse_json_document,
 )
 from twistedetcd.api.metrics import Metrics
+from twistedetcd.api.security import passwords
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Member
@@ -169,6 +170,12 @@ class GatewayTests(GatewayCase):
         for headers in (["Grpc-Timeout: 3S"], []):
             self.assertEqual(200, self.post("/v3/inspect/warnings", {}, *headers)[0])
         self.assertEqual([1.5, 2.5], waits)
+
+    def test_login_that_is_too_late_for_its_timeout_is_refused(self):
+        self.patch(self.running.auth, "enabled", True)
+        self.patch(passwords, "is_too_late", lambda waited, remaining_seconds, hashing: remaining_seconds < 4)
+        response = self.post("/v3/auth/authenticate", {"name": "ann"}, "Grpc-Timeout: 3S")
+        self.assertIn("too many requests", str(response))
 
     def test_zero_timeout_is_accepted_and_malformed_timeout_is_rejected(self):
         """A call that has ended leaves no timer."""

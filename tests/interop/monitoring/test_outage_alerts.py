@@ -22,6 +22,7 @@ from tests.interop.monitoring.alerting import (
 from tests.interop.proxy import BULK_BYTES_MIN, Proxy
 from tests.interop.servers import CALL_SECONDS_MAX, wait_until
 from tests.tiers import if_long
+from twistedetcd.errors import TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import WatchRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.pb.services import METHODS
@@ -83,8 +84,12 @@ class OutageAlertTests(ClusterCase):
         self.begin("Auth/UserGrantRole", user="root", role="root").result()
         self.begin("Auth/AuthEnable").result()
         before = self.scrape_all()
-        logins = [self.begin("Auth/Authenticate", SHORT_TIMEOUT_SECONDS, **root) for _ in range(500)]
-        self.assertNotEqual({StatusCode.OK}, {login.code() for login in logins})
+
+        def are_late_logins_refused() -> bool:
+            logins = [self.begin("Auth/Authenticate", timeout=2, **root) for _ in range(500)]
+            return TooManyRequestsError.message in [login.details() for login in logins]
+
+        wait_until(are_late_logins_refused, "a refused login")
         # The member learns of a timeout a little later than its client.
         wait_until(lambda: CALLS_FAILING in self.alerts(before, self.scrape_all()), CALLS_FAILING)
 

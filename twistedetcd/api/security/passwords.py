@@ -2,6 +2,9 @@
 Password hashing with bcrypt.
 
 A hash takes about 70 ms of CPU time, so it runs outside the reactor thread, behind a bounded queue.
+
+While logins arrive faster than they can be checked, the queue grows until each login reaches its front just
+before its deadline. Checking those would use all the CPU time and let no client in, so they are refused.
 """
 
 from __future__ import annotations
@@ -9,10 +12,12 @@ from __future__ import annotations
 import secrets
 import string
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import bcrypt
 from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
 
 from twistedetcd.config.root_password import PASSWORD_BYTES_MAX
 from twistedetcd.errors import PasswordTooLongError, TimeoutError, TooManyRequestsError
@@ -20,9 +25,25 @@ from twistedetcd.interfaces import RunInThread
 from twistedetcd.protocols.grpc.calls import ServerCall
 
 QUEUED_HASHES_MAX = 1000
+HASHES_PER_LOGIN = 2
+"""The time that a login needs: one hash, and as much again to issue its token and deliver the response."""
 BCRYPT_COST = 10
 _SALT_ALPHABET = "./" + string.ascii_uppercase + string.ascii_lowercase + string.digits  # six bits each
 _SALT_LAST_CHAR_ALPHABET = ".Oeu"  # the last character encodes only two of the 128 bits
+
+
+def is_too_late(waited_seconds: float, remaining_seconds: float, hash_seconds: float) -> bool:
+    """
+    Return whether a login at the front of the queue would probably miss its deadline.
+
+    A login that has half of its time left is always checked, because the queue is not what makes it late.
+    That check also measures ``hash_seconds`` again, so one slow hash causes no lasting refusals.
+    """
+    return remaining_seconds < min(HASHES_PER_LOGIN * hash_seconds, waited_seconds)
+
+
+class _TooLateError(Exception):
+    """Carries a refusal from the thread pool to the reactor thread, which counts and logs it."""
 
 
 class Passwords:
@@ -33,7 +54,8 @@ class Passwords:
         run: Runs a function in a small thread pool.
         cost: The bcrypt cost factor.
         randrange: Returns a random integer below its argument, for salts; called in that pool.
-        refuse: Returns the error for a password that does not fit in the queue.
+        refuse: Returns the error for a password that does not fit in the queue, or has waited too long.
+        now: The clock of the calls' deadlines; also called in that pool.
     """
 
     def __init__(
@@ -42,7 +64,11 @@ class Passwords:
         cost: int = BCRYPT_COST,
         randrange: Callable[[int], int] = secrets.randbelow,
         refuse: Callable[[], TooManyRequestsError] = TooManyRequestsError,
+        now: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        self._now = now
+        self._last_check_seconds = 0.0
+        """Shared by the pool's threads without a lock, because any recent measurement will do."""
         self._run_in_thread = run
         self._bcrypt_cost = cost
         self._randrange = randrange
@@ -65,12 +91,25 @@ class Passwords:
         Verify a password. A missing hash takes equally long, to prevent user enumeration.
 
         Raises:
-            TooManyRequestsError: `QUEUED_HASHES_MAX` passwords are already queued.
+            TooManyRequestsError: `QUEUED_HASHES_MAX` passwords are already queued, or this one `is_too_late`.
             TimeoutError: The call ended while its password was still queued.
         """
-        return self._enqueue_bcrypt_job(
-            lambda: self._password_matches_hash(password.encode()[:PASSWORD_BYTES_MAX], hashed), call
-        )
+        queued_at = self._now()
+        # `ServerCall` does not require the attribute, because programs have calls of their own.
+        deadline = getattr(call, "deadline", None) or inf
+
+        def check_unless_late() -> bool:
+            began = self._now()
+            if is_too_late(began - queued_at, deadline - began, self._last_check_seconds):
+                raise _TooLateError
+            is_match = self._password_matches_hash(password.encode()[:PASSWORD_BYTES_MAX], hashed)
+            self._last_check_seconds = self._now() - began
+            return is_match
+
+        return self._enqueue_bcrypt_job(check_unless_late, call).addErrback(self._refuse_if_late)
+
+    def _refuse_if_late(self, failure: Failure) -> Failure:
+        return Failure(self._build_overload_error()) if failure.check(_TooLateError) else failure
 
     def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall | None) -> Deferred[Any]:
         if self._queued_job_count >= QUEUED_HASHES_MAX:
