@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from typing import Any
+from unittest.mock import Mock
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,11 +16,15 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.mvcc import write_buffer as module
+from twistedetcd.mvcc.revision import without_value, without_values
 from twistedetcd.mvcc.write_buffer import WriteBuffer
+from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import KEY, META
 
 BUCKET = b"bucket"
 NAMES = [b"%d" % number for number in range(12)]
+READ_BYTES = 1000
+SLICE_BYTES = 4 * READ_BYTES
 writes = st.lists(
     st.one_of(
         st.tuples(st.sampled_from(NAMES), st.one_of(st.none(), st.binary(max_size=3))),
@@ -355,3 +360,57 @@ class ChunkTests(WriteBufferCase):
         self.assertEqual(2, len(self.backend.open_views))
         pinned.close()
         self.assertEqual(1, len(self.backend.open_views))
+
+
+class KeysOnlyTests(WriteBufferCase):
+    """Reads that discard values, with limits that small records reach."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(module, "KEYS_ONLY_BYTES_PER_READ_MAX", READ_BYTES)
+        self.patch(module, "SLICE_BYTES", SLICE_BYTES)
+        self.strip = Mock(wraps=without_values)
+        self.patch(module, "without_values", self.strip)
+
+    def store(self, value_sizes: list[int], committed_count: int) -> list[bytes]:
+        """Write one record of each size, and return their keys."""
+        keys = [b"%04d" % number for number in range(len(value_sizes))]
+        for count, (key, size) in enumerate(zip(keys, value_sizes, strict=True), 1):
+            item = KeyValue(key=key, version=count, value=bytes(size), lease=-(size % 2))
+            self.write_buffer.put_record(key, item.SerializeToString())
+            if count == committed_count:
+                self.flush()
+        return keys
+
+    def part_lengths(self) -> list[int]:
+        return [len(call.args[0]) for call in self.strip.call_args_list]
+
+    def test_large_value_elsewhere_does_not_split_a_read_of_small_records(self) -> None:
+        keys = self.store([10] * 30 + [READ_BYTES], committed_count=31)
+        list(self.write_buffer.records_in_chunks(keys[:-1], keys_only=True))
+        self.assertEqual([30], self.part_lengths())
+
+    def test_store_of_small_records_needs_no_single_lookups(self) -> None:
+        keys = self.store([10] * 30, committed_count=30)
+        self.patch(self.write_buffer, "record", lambda *_, **__: self.fail("a single lookup"))
+        [chunk] = self.write_buffer.records_in_chunks(keys, keys_only=True)
+        self.assertEqual(30, len(chunk))
+
+    def test_large_values_are_held_one_at_a_time_and_read_one_slice_at_a_time(self) -> None:
+        keys = self.store([READ_BYTES] * 10, committed_count=10)
+        chunks = self.write_buffer.records_in_chunks(keys, keys_only=True)
+        self.assertEqual(4, len(next(chunks)))
+        self.assertEqual([1] * 4, self.part_lengths())
+        self.assertEqual([4, 2], list(map(len, chunks)))
+
+    @extended
+    @settings(deadline=None, max_examples=60)
+    @given(st.data(), st.sampled_from([10, 100, READ_BYTES, 2 * SLICE_BYTES]), st.booleans())
+    def test_chunks_equal_single_reads_for_any_sizes(self, data: Any, size_max: int, keys_only: bool) -> None:
+        super().setUp()
+        sizes = data.draw(st.lists(st.integers(0, size_max), max_size=60))
+        keys = self.store(sizes, committed_count=data.draw(st.integers(0, len(sizes))))
+        chunks = list(self.write_buffer.records_in_chunks(keys, keys_only, cache=False))
+        records = list(map(self.write_buffer.record, keys))
+        expected = list(map(without_value, records)) if keys_only else records
+        self.assertEqual(expected, [record for chunk in chunks for record in chunk])
