@@ -29,13 +29,21 @@ from benchmarks.client import messages
 from benchmarks.client.blocking import Client
 from benchmarks.client.codec import CallError
 from benchmarks.client.messages import FIRST_KEY, PUT, RANGE, RANGE_END, STATUS, TXN
-from benchmarks.client.watchers import WATCH
+from benchmarks.client.watchers import MARKER, WATCH, Watchers
 from benchmarks.harness.certificate import make_certificate
 from benchmarks.harness.processes import BenchError, ChildProcesses
 from benchmarks.harness.programs import Program, etcd_program, find_etcds, our_program, with_distinct_names
 from benchmarks.harness.servers import SERVER_ERRORS, Server, start_cluster
 from twistedetcd.pb.queues import candidate_key, create_revision_equals, first_candidate_request
-from twistedetcd.pb.rpc_pb2 import RangeRequest, TxnRequest, WatchRequest
+from twistedetcd.pb.rpc_pb2 import (
+    AuthenticateRequest,
+    AuthenticateResponse,
+    AuthUserAddRequest,
+    AuthUserGrantRoleRequest,
+    RangeRequest,
+    TxnRequest,
+    WatchRequest,
+)
 
 LISTED_KEYS = 1000
 TXN_PUTS = 100
@@ -43,8 +51,15 @@ VALUE = bytes(100)
 WATCHES_PER_BATCH = 500  # so many requests fit a stream's window
 PAUSE_SECONDS = 0.02
 AFTERMATH_SECONDS = 1.0  # for work that outlasts the crowd's calls
+BURST_PUTS = 2000
+BURST_STREAMS = 500
+AUTH = b"/etcdserverpb.Auth/"
+LOGIN_TIMEOUT_SECONDS = 1
+STORM_SECONDS = 10
+STORM_WARM_UP_SECONDS = 3  # not counted, because the first logins find the queue empty
 
-Action = Callable[[], None]
+Action = Callable[[], float | None]
+"""What a crowd does. It returns the figure that its `Case` names, if any."""
 
 
 def _prepare_calls(server: Server, cleanup: ExitStack, path: bytes, requests: Sequence[bytes]) -> Action:
@@ -120,6 +135,66 @@ def _prepare_handshakes(server: Server, cleanup: ExitStack, size: int) -> Action
     return lambda: asyncio.run(connect_together())
 
 
+def _receive_events(watchers: Watchers, count: int) -> None:
+    events = watchers.events()
+    while count > 0:
+        received_count, _ = next(events)
+        count -= received_count
+
+
+def _prepare_busy_prefix(server: Server, cleanup: ExitStack, size: int) -> Action:
+    busy = cleanup.enter_context(closing(Watchers(server.port, [[[FIRST_KEY]]] * size, range_end=RANGE_END)))
+    quiet = cleanup.enter_context(closing(Watchers(server.port, [[[b"quiet"]]])))
+    reader = cleanup.enter_context(ThreadPoolExecutor(1))
+    writer = cleanup.enter_context(closing(server.connect()))
+    puts = [messages.put(messages.key(number), MARKER + VALUE) for number in range(BURST_PUTS)]
+
+    def measure_lag_after_burst() -> float:
+        reading = reader.submit(_receive_events, busy, size * BURST_PUTS)
+        list(writer.call_each(PUT, puts, BURST_STREAMS))
+        began = time.monotonic()
+        writer.call(PUT, messages.put(b"quiet", MARKER))
+        _receive_events(quiet, 1)
+        lag_seconds = time.monotonic() - began
+        reading.result()
+        return lag_seconds
+
+    return measure_lag_after_burst
+
+
+def _prepare_logins(server: Server, cleanup: ExitStack, logins_per_second: int) -> Action:
+    root = server.client
+    root.call(AUTH + b"UserAdd", AuthUserAddRequest(name="root", password="secret").SerializeToString())
+    root.call(AUTH + b"UserGrantRole", AuthUserGrantRoleRequest(user="root", role="root").SerializeToString())
+    root.call(AUTH + b"AuthEnable", b"")
+    request = AuthenticateRequest(name="root", password="secret").SerializeToString()
+    token = AuthenticateResponse.FromString(root.call(AUTH + b"Authenticate", request)).token
+    root.metadata = [(b"token", token.encode())]
+    threads = cleanup.enter_context(ThreadPoolExecutor(logins_per_second * STORM_SECONDS))
+
+    def logs_in_on_time() -> bool:
+        deadline = time.monotonic() + LOGIN_TIMEOUT_SECONDS
+        try:
+            with closing(Client(server.port, LOGIN_TIMEOUT_SECONDS)) as client:
+                client.metadata = [(b"grpc-timeout", b"%dS" % LOGIN_TIMEOUT_SECONDS)]
+                client.call(AUTH + b"Authenticate", request)
+        except (CallError, TimeoutError):
+            return False
+        return time.monotonic() < deadline
+
+    def measure_login_rate() -> float:
+        began = time.monotonic()
+        logins = []
+        for number in range(logins_per_second * STORM_SECONDS):
+            time.sleep(max(0, began + number / logins_per_second - time.monotonic()))
+            logins.append(threads.submit(logs_in_on_time))
+        successes = [login.result() for login in logins]
+        counted = successes[logins_per_second * STORM_WARM_UP_SECONDS :]
+        return sum(counted) / (STORM_SECONDS - STORM_WARM_UP_SECONDS)
+
+    return measure_login_rate
+
+
 class Case(NamedTuple):
     """A crowd. ``prepare`` sets it up, and returns what it then does at once."""
 
@@ -127,6 +202,7 @@ class Case(NamedTuple):
     title: str
     prepare: Callable[[Server, ExitStack, int], Action]
     uses_tls: bool = False
+    figure_title: str = ""
 
 
 CASES = {
@@ -136,6 +212,18 @@ CASES = {
     "json": Case(3000, f"JSON watches get a transaction of {TXN_PUTS} puts", _prepare_json_watches),
     "close": Case(50_000, "watches of one stream close", _prepare_stream),
     "tls": Case(1000, "clients connect with TLS", _prepare_handshakes, uses_tls=True),
+    "busy": Case(
+        1000,
+        f"watchers of a prefix get {BURST_PUTS:,} puts",
+        _prepare_busy_prefix,
+        figure_title="Lag of an unrelated watch after the puts, s",
+    ),
+    "login": Case(
+        60,
+        f"logins per second for {STORM_SECONDS} s",
+        _prepare_logins,
+        figure_title=f"Logins per second that succeed within {LOGIN_TIMEOUT_SECONDS} s",
+    ),
 }
 
 
@@ -145,7 +233,8 @@ class Outcome(NamedTuple):
     longest_put_seconds: float
     crowd_seconds: float
     was_disturbed: bool
-    """Whether there was an election, or a call failed."""
+    """Whether there was an election, or a call other than a login failed."""
+    figure: float | None
 
 
 def _put_until(client: Client, ended: Event) -> tuple[float, bool]:
@@ -173,11 +262,13 @@ def measure(program: Program, case: Case) -> Outcome:
         term = server.leader_term()
         ended = Event()
         client = cleanup.enter_context(closing(server.connect()))
+        client.metadata = server.client.metadata
         bystander = cleanup.enter_context(ThreadPoolExecutor(1)).submit(_put_until, client, ended)
         cleanup.callback(ended.set)
         began, has_crowd_failed = time.monotonic(), False
+        figure = None
         try:
-            act()
+            figure = act()
         except CallError:
             has_crowd_failed = True
         crowd_seconds = time.monotonic() - began
@@ -185,7 +276,13 @@ def measure(program: Program, case: Case) -> Outcome:
         ended.set()
         longest_seconds, has_put_failed = bystander.result()
         had_election = term is None or server.leader_term() != term
-        return Outcome(longest_seconds, crowd_seconds, had_election or has_crowd_failed or has_put_failed)
+        was_disturbed = had_election or has_crowd_failed or has_put_failed
+        return Outcome(longest_seconds, crowd_seconds, was_disturbed, figure)
+
+
+def _format_figure(runs: Sequence[Outcome]) -> str:
+    figures = [one.figure for one in runs if one.figure is not None]
+    return f"{median(figures):.2f}" if figures else "failed"
 
 
 def main() -> None:
@@ -202,6 +299,7 @@ def main() -> None:
     print(f"Cells give {' / '.join(program.name for program in programs)}. Times are medians.\n")
     print("| At once | Longest put, s | Whole crowd, s | Rounds with an election or a failed call |")
     print("|---|--:|--:|--:|")
+    figure_rows = []
     for case in map(CASES.__getitem__, options.cases):
         rounds = [[measure(program, case) for program in programs] for _ in range(options.rounds)]
         by_program = list(zip(*rounds, strict=True))
@@ -209,6 +307,11 @@ def main() -> None:
         crowds = " / ".join(f"{median(one.crowd_seconds for one in runs):.1f}" for runs in by_program)
         disturbed = " / ".join(str(sum(one.was_disturbed for one in runs)) for runs in by_program)
         print(f"| {case.size:,} {case.title} | {puts} | {crowds} | {disturbed} |", flush=True)
+        if case.figure_title:
+            figures = " / ".join(map(_format_figure, by_program))
+            figure_rows.append(f"| {case.size:,} {case.title} | {case.figure_title} | {figures} |")
+    if figure_rows:
+        print("\n| Load | Measure | Result |", "|---|---|--:|", *figure_rows, sep="\n")
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from benchmarks.client.codec import (
 )
 from twistedetcd.protocols.grpc.calls import message_prefix
 from twistedetcd.protocols.http2.framing import DATA, END_HEADERS, END_STREAM, HEADERS, frame
-from twistedetcd.protocols.http2.hpack import encode
+from twistedetcd.protocols.http2.hpack import Header, encode
 
 RECEIVE_BYTES = 1 << 18
 
@@ -33,6 +33,9 @@ class Client:
 
     Its methods raise `CallError` if a status is not OK, `ServerFaultError` if the server closes the
     connection or violates the protocol, and `OSError` if socket I/O fails or times out.
+
+    Attributes:
+        metadata: Further headers of each request.
     """
 
     def __init__(self, port: int, timeout_seconds: float = 60.0, tls: ssl.SSLContext | None = None) -> None:
@@ -42,6 +45,7 @@ class Client:
         self.parser = ResponseParser()
         self._scheme = b"http" if tls is None else b"https"
         self._authority = b"127.0.0.1:%d" % port
+        self.metadata: list[Header] = []
         self._next_id = 1
         self._flush()
 
@@ -104,7 +108,7 @@ class Client:
         return self._next_id - 2
 
     def _headers(self, path: bytes) -> bytes:
-        return encode(request_headers(path, self._authority, scheme=self._scheme))
+        return encode(request_headers(path, self._authority, scheme=self._scheme) + self.metadata)
 
     def _flush(self) -> None:
         if self.parser.out:

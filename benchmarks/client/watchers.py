@@ -38,9 +38,10 @@ class EventCounter:
         return count
 
 
-def _create_watches(client: Client, keys: Sequence[bytes]) -> None:
+def _create_watches(client: Client, keys: Sequence[bytes], range_end: bytes) -> None:
     """Open a stream with a watch on each key, and wait until the server has created them."""
-    requests = [WatchRequest(create_request=WatchCreateRequest(key=key)).SerializeToString() for key in keys]
+    watches = [WatchCreateRequest(key=key, range_end=range_end) for key in keys]
+    requests = [WatchRequest(create_request=watch).SerializeToString() for watch in watches]
     stream = client.stream(WATCH, requests[0], lasts=True)
     for request in requests[1:]:
         client.send(stream, request)
@@ -55,14 +56,18 @@ class Watchers:
     """Open watches on ``keys``, which are indexed by connection and then by stream."""
 
     def __init__(
-        self, port: int, keys: Sequence[Sequence[Sequence[bytes]]], tls: ssl.SSLContext | None = None
+        self,
+        port: int,
+        keys: Sequence[Sequence[Sequence[bytes]]],
+        tls: ssl.SSLContext | None = None,
+        range_end: bytes = b"",
     ) -> None:
         self._selector = selectors.DefaultSelector()
         self._clients = [Client(port, tls=tls) for _ in keys]
         for client, streams in zip(self._clients, keys, strict=True):
             self._selector.register(client.socket, selectors.EVENT_READ, (client, EventCounter()))
             for stream_keys in streams:
-                _create_watches(client, stream_keys)
+                _create_watches(client, stream_keys, range_end)
 
     def close(self) -> None:
         for client in self._clients:

@@ -11,4 +11,6 @@ from tests.tiers import if_long
 class CrowdTests(SynchronousTestCase):
     def test_small_crowd_of_each_kind_disturbs_nothing(self):
         for name, case in crowds.CASES.items():
-            self.assertFalse(crowds.measure(our_program(""), case._replace(size=5)).was_disturbed, name)
+            outcome = crowds.measure(our_program(""), case._replace(size=5))
+            self.assertFalse(outcome.was_disturbed, name)
+            self.assertEqual(bool(case.figure_title), bool(outcome.figure), name)
