@@ -153,7 +153,19 @@ def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> boo
         return True
     if new is not old and any(one.kept_timeline_id in old.timeline_ids for one in source.facts.keeps):
         return False  # An empty start has the same cluster ID, but does not overrule the operator's choice.
+    # Clusters that began with the same flags, such as the defaults, keep the same cluster ID for ever.  Only
+    # the token and seeds in their newest records tell them apart, and a damaged record may be the newest.
+    if new is not old and (new.has_damaged_record or old.has_damaged_record or _owners_differ(live, unused)):
+        return False
     return live.timeline.cluster_id == unused.timeline.cluster_id
+
+
+def _owners_differ(one: Coverage, other: Coverage) -> bool:
+    """Return whether the newest records of two timelines have different tokens or seeds."""
+    if not one.records or not other.records:
+        return False  # Early releases wrote no records.
+    owner = other.records[-1]
+    return not one.records[-1].belongs_to(owner.token, owner.seed_urls)
 
 
 def _may_be_rejected(source: BackupSource, coverage: Coverage) -> bool:
