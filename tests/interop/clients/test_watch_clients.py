@@ -14,6 +14,9 @@ from tests.interop.requests import KV
 from tests.interop.servers import ENVIRONMENT, Server, free_ports, our_server, reference_etcd, wait_until
 from tests.interop.watch_scripts import Stream
 from tests.tiers import if_long
+from twistedetcd import sync
+from twistedetcd.client.inspection import history
+from twistedetcd.errors import UnsupportedError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 
 ETCD3_PACKAGE = "etcd3@1.1.2"
@@ -125,6 +128,13 @@ class GRPCProxyTests(BacklogCase):
 
         wait_until(is_serving, "the proxy to serve", proxy.log)
         return proxy
+
+    def test_history_fails_and_names_the_proxy_instead_of_hanging(self) -> None:
+        self.patch(history, "PROXY_SILENCE_SECONDS_MAX", 2.0)
+        with sync.connect(self.start_proxy().endpoint) as client:
+            client.put("quiet", "")
+            client.put("unrelated", "")
+            self.assertIn("grpc-proxy", str(self.assertRaises(UnsupportedError, client.history, "quiet")))
 
     def watch(self, proxy: Server, start_revision: int) -> Stream:
         stream = Stream(proxy)

@@ -26,7 +26,7 @@ from twistedetcd.client.inspection import (
 )
 from twistedetcd.client.inspection.history import RANGE_PATH, ChangeFilter, KeyHistory
 from twistedetcd.client.txn import prefix
-from twistedetcd.errors import PermissionDeniedError
+from twistedetcd.errors import PermissionDeniedError, UnsupportedError
 from twistedetcd.interfaces import IChannel
 
 PAGE_RESPONSE_BYTES_MAX = 12 * 1024 * 1024
@@ -170,6 +170,8 @@ async def hint_at_prefix_flag(
             if not exists_now and not await longer_keys.changes(ChangeFilter(limit=1, deletes=True)):
                 return
         except PermissionDeniedError:  # then --prefix would not help
+            return
+        except UnsupportedError:  # A proxy has sent no deletion.  The command's result is complete anyway.
             return
     name = format_key_or_value(invocation, key)
     invocation.print_notice(
