@@ -56,6 +56,14 @@ class CertificateTests(SynchronousTestCase):
         self.assertEqual({}, self.warnings_on_day(7.9))
         self.assertEqual(["cert-file"], list(self.warnings_on_day(8.1)))
 
+    def test_renewal_is_noticed_although_an_unneeded_peer_crl_is_missing(self):
+        cert_file, key_file = self.authority.issue("server", days=10)
+        peer_flags = f"--peer-trusted-ca-file={self.authority.ca_file}", "--peer-crl-file=missing"
+        self.inspect(*CLIENT_URLS, f"--cert-file={cert_file}", f"--key-file={key_file}", *peer_flags)
+        self.assertEqual(["cert-file"], list(self.warnings_on_day(0)))
+        self.authority.issue("server", days=365)
+        self.assertEqual({}, self.warnings_on_day(0))
+
     def test_every_file_is_checked(self):
         flags = [f"--{role}trusted-ca-file={self.authority.ca_file}" for role in ("", "peer-")]
         for role in ("", "peer-", "peer-client-"):

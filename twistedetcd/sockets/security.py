@@ -98,6 +98,12 @@ def peer_tls_options(config: Config) -> TLSOptions | None:
     )
 
 
+def can_start_without_peer_crl(config: Config) -> bool:
+    """Return whether the member's own peer URLs use no TLS, so that it may never need ``--peer-crl-file``."""
+    urls = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
+    return not config.peer_cert_file and all(url.startswith(("http:", "unix:")) for url in urls)
+
+
 def _openssl_cipher_names(config: Config) -> tuple[str, ...]:
     return tuple(filter(None, (CIPHER_SUITES[suite] for suite in config.cipher_suites)))
 

@@ -17,6 +17,7 @@ from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions,
 from twistedetcd.protocols.tls.fields import Certificate, comparable_name
 from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.sockets.security import (
+    can_start_without_peer_crl,
     client_tls_options,
     ensure_peer_auto_tls_certificate,
     peer_tls_options,
@@ -89,7 +90,10 @@ class CertificateInspector:
             if options is not None and options.cert_file:
                 ServerTLS(options).load()
         if self._peer is not None:
-            ClientTLS(self._peer, checks_revocation=True).load()
+            # A list that may be missing must not keep renewed certificates out of the report.
+            has_crl = stat_fingerprint(self._peer.crl_file) is not None
+            checks_revocation = has_crl or not can_start_without_peer_crl(self._config)
+            ClientTLS(self._peer, checks_revocation=checks_revocation).load()
 
     def _path_by_flag(self) -> dict[str, str]:
         config, paths = self._config, {}
