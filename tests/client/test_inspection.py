@@ -53,6 +53,23 @@ class InspectionCase(ClusterMixin, SynchronousTestCase):
         return self.cluster.client("ann", "secret")
 
 
+class SearchTests(InspectionCase):
+    def test_search_finds_full_keys_as_well_as_text_after_the_prefix(self):
+        color, nested, size = keys = [b"/app/color", b"/app/old/app/color", b"/app/size"]
+        self.wait(self.client.txn([], [put(key, "") for key in (*keys, b"/other")]))
+        for search, expected in {
+            b"/app/color": [color, nested],
+            b"/app/s": [size],
+            b"color": [color, nested],
+            b"/a": [nested],
+            b"/other": [],
+        }.items():
+            page = self.wait(
+                self.client.call(INSPECT + "Browse", BrowseRequest(prefix=b"/app/", search=search))
+            )
+            self.assertEqual(expected, [entry.key for entry in page.entries], search)
+
+
 @extended
 class QueryTests(InspectionCase):
     """The queries agree with ranges and watches, across slices and pages, for a restricted user."""

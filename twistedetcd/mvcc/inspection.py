@@ -84,9 +84,11 @@ class StoreInspection:
         """
         Return the next readable key at revision ``main`` that contains ``search`` after ``prefix``.
 
+        If ``search`` begins with ``prefix``, as a pasted key does, a key that begins with it matches too.
         The search begins at the key ``start``, and returns empty bytes if no key matches.
         """
         index, batch_size, skip = self._key_index, 1, len(prefix)
+        includes_prefix = search.startswith(prefix)
         self._work_slice_budget.spend(self._readable_ranges.added_interval_count)
         for first, end in self._readable_ranges_under(prefix, start):
             while names := (
@@ -98,7 +100,8 @@ class StoreInspection:
                 if self._work_slice_budget.exhausted():
                     yield
                 for name in names:
-                    if name.find(search, skip) >= 0 and index.get_at_revision(name, main) is not None:
+                    matches = name.find(search, skip) >= 0 or (includes_prefix and name.startswith(search))
+                    if matches and index.get_at_revision(name, main) is not None:
                         return name
                 first, batch_size = names[-1] + b"\0", min(4 * batch_size, SLICE_KEYS)
         return b""

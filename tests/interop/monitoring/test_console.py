@@ -659,6 +659,47 @@ class InteractionTests(SingleMemberCase):
         self.assertEqual(expected, self.values("/p/"))
 
 
+class OpenedKeyTests(SingleMemberCase):
+    @if_long
+    def test_opened_value_is_in_view_and_near_the_focus_and_a_pasted_key_is_found(self):
+        self.transact(*(put(f"/jobs/{n:03}", f"job {n}") for n in range(100)))
+        self.run_scenarios(self.on_a_phone, self.with_the_keyboard, self.pasted_key)
+
+    def on_a_phone(self):
+        """A link, a row, and the row of the key that is already open all bring the value into view."""
+        self.page.set_viewport_size(PHONE | {"height": 450})
+        self.visit("keys?prefix=/jobs/&key=/jobs/001")
+        expect(self.rows).to_have_count(100)
+        expect(self.value).to_be_in_viewport(ratio=1)
+        for _ in range(2):
+            self.page.evaluate("() => scrollTo(0, document.body.scrollHeight)")
+            self.click("099", "link")
+            expect(self.value).to_have_text("job 99")
+            expect(self.value).to_be_in_viewport(ratio=1)
+
+    def with_the_keyboard(self):
+        """Tab skips the other rows, j continues at the opened row, and the slider keeps the focus."""
+        self.page.set_viewport_size(DESKTOP)
+        rows = self.page.locator("a.row")
+        rows.nth(2).press("Enter")
+        expect(self.value).to_have_text("job 2")
+        for _ in ("name", "Edit", "Delete", "Text", "JSON", "Hex", "value"):
+            self.page.keyboard.press("Tab")
+        expect(self.value).to_be_focused()
+        self.page.keyboard.press("j")
+        expect(rows.nth(3)).to_be_focused()
+        self.page.get_by_role("slider").press("ArrowLeft")
+        self.expect_text("does not exist at revision 1")
+        expect(self.page.get_by_role("slider")).to_be_focused()
+        self.click("Back to live")
+        expect(self.rows).to_have_count(100)
+
+    def pasted_key(self):
+        self.page.get_by_role("searchbox").fill("/jobs/042")
+        expect(self.rows).to_have_text(["042"])
+        expect(self.page.get_by_role("searchbox")).to_be_focused()
+
+
 class RestoredStoreTests(SingleMemberCase):
     def test_views_show_the_restored_keys_and_undo_returns_to_them(self):
         self.transact(put("/app/color", "red"), put("/app/size", "2"), put("greeting", "hello"))

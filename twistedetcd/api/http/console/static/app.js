@@ -108,9 +108,11 @@ function onKey(event) {
   const view = Object.keys(VIEWS)[event.key - 1];
   const step = { ArrowDown: 1, j: 1, ArrowUp: -1, k: -1 }[event.key];
   const rows = [...document.querySelectorAll("a.row")];
+  // Opening a key moves the focus to its value, from where the steps continue at the key's row.
+  const row = event.target.closest(".opened") ? find("a.row[aria-current=true]") : document.activeElement;
   if (view) location.hash = link(view);
   else if (event.key === "/") find("input[type=search]")?.focus();
-  else if (step && rows.length) rows[rows.indexOf(document.activeElement) + step]?.focus();
+  else if (step && rows.length) rows[rows.indexOf(row) + step]?.focus();
   else return;
   event.preventDefault();
 }

@@ -8,11 +8,14 @@ import { deletePrefixDialog, revertDialog } from "./revert.js";
 import { badge, breadcrumbs, button, empty, fill, h, link, live, patch, scrollable } from "./ui.js";
 import { editDialog, valueCard } from "./value.js";
 
+const revealValue = () => document.querySelector(".opened").reveal();
+
 function tree({ prefix = "", rev, search = "", start = "" }, selected, signal) {
   const href = (changes) => link("keys", { prefix, rev, search, start, ...changes });
   function row(entry) {
     const key = fromBase64(entry.key), name = h("span.mono.name", label(key.slice(prefix.length) || key));
-    if (!entry.is_prefix) return h("a.row", { href: href({ key }), key, ariaCurrent: key === selected() }, name);
+    const onclick = () => key === selected() && revealValue(); // the URL stays the same, so no update follows
+    if (!entry.is_prefix) return h("a.row", { href: href({ key }), key, onclick, ariaCurrent: key === selected() }, name);
     const keys = entry.keys && h("span.muted", count(entry.keys, "key"));
     return h("a.row.folder", { href: link("keys", { prefix: key, rev }) }, name, keys);
   }
@@ -21,7 +24,7 @@ function tree({ prefix = "", rev, search = "", start = "" }, selected, signal) {
     version: () => rev ?? revision(),
     load: () => call("inspect/browse", request, signal),
     render: ({ entries, next }) => [
-      entries?.map(row) ?? (search ? empty("No matching keys", "Search matches key names and is case-sensitive.")
+      entries?.map(row) ?? (search ? empty("No matching keys", "Search matches the names of keys under this prefix, and is case-sensitive.")
         : empty("No keys here", "Create one, or restore deleted keys from the history.")),
       (start || next) && h(".pager", start && h("a", { href: href({ start: "" }) }, "First page"),
         next && h("a", { href: href({ start: fromBase64(next) }) }, "Next page")),
@@ -79,6 +82,7 @@ export function keysView(page, initial, signal) {
   }
 
   function update(changed) {
+    const previousKey = parameters?.key;
     parameters = changed;
     const { prefix = "", key, rev, start } = parameters;
     if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
@@ -96,6 +100,7 @@ export function keysView(page, initial, signal) {
     list.show([prefix, rev, parameters.search, start], (scope) => tree(parameters, () => parameters.key, scope));
     for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = Boolean(key) && row.key === key;
     details.show([prefix, key, rev], (scope) => [key && valueCard(key, rev, scope), historyCard(prefix, key, scope)]);
+    if (key && key !== previousKey) revealValue();
   }
 
   fill(page, h(".stack",

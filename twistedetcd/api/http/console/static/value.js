@@ -81,14 +81,24 @@ function deleteDialog(before) {
   }));
 }
 
+/** Return the card of a key.  Its reveal() gives it the focus, and scrolls it into view. */
 export function valueCard(key, rev, signal) {
-  let chosen;
+  let chosen, isLoaded = false, isRevealed = false;
+  const scroll = () => card.scrollIntoView({ block: "nearest" });
+  function reveal() {
+    isRevealed = true;
+    card.focus({ preventScroll: true });
+    scroll();
+  }
+
   function choose(format) {
     chosen = format;
     view.redraw();
   }
 
   function render({ record }) {
+    if (isRevealed && !isLoaded) queueMicrotask(scroll); // the card grows when the value arrives
+    isLoaded = true;
     const title = h("h2.mono.key", { tabIndex: 0 }, label(key, Infinity));
     if (!record) return [h(".head", title), empty(`This key does not exist${rev ? ` at revision ${rev}` : ""}`)];
     const data = fromBase64(record.value);
@@ -108,5 +118,6 @@ export function valueCard(key, rev, signal) {
   const load = async () => ({ record: await read(key, rev, signal) });
   const denied = "Your roles do not allow reading this key.";
   const view = live(signal, { version: () => rev ?? revision(), load, render, denied });
-  return h("section.card", view);
+  const card = h("section.card.opened", { tabIndex: -1, ariaLabel: "Details", reveal }, view);
+  return card;
 }
