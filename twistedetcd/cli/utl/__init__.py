@@ -7,6 +7,7 @@
 - ``members``: creating or opening a data directory, through `twistedetcd.member_data`.
 - ``backups`` and the ``backup_*`` modules: the ``backup`` commands.
 - ``restore``, ``convert``, ``to_etcd``, ``live_import``, ``recover``: restore, migration and recovery.
+- ``interruptions`` and the ``import_*`` modules: the components of ``live_import``.
 
 Output and exit statuses match ``etcdutl``, because scripts depend on them.
 """

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from dataclasses import replace
 from functools import partial
-from select import select
 
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.progress import make_progress_bar
@@ -18,7 +17,9 @@ from twistedetcd.cli.utl.convert import (
     import_etcd_data_dir,
 )
 from twistedetcd.cli.utl.handlers.restore import check_size_against_quota, parse_restore_options
-from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
+from twistedetcd.cli.utl.import_confirmation import CutoverConfirmation
+from twistedetcd.cli.utl.import_source import SourceEndpoint
+from twistedetcd.cli.utl.live_import import import_live
 from twistedetcd.cli.utl.ownership import as_new_member_owner
 from twistedetcd.files.data_directory import DataDirectory
 
@@ -57,12 +58,14 @@ def run_import(arguments: ParsedCommandLine) -> str:
             f"Warning: the new member will have the peer URL {urls}, which other machines cannot reach; "
             "pass the member's --initial-advertise-peer-urls, or run `etcdctl member update` afterwards"
         )
+    confirmation = CutoverConfirmation(sys.stdin, is_confirmed=flags["yes"])
+    confirmation.poll()  # If the input has already ended, fail before the download.
     tls_files = access.ca_file, access.cert_file, access.key_file
     with as_new_member_owner(options.data_dir, options.wal_dir, tls_files):
         result = import_live(
             access,
             options,
-            lambda: flags["yes"] or _enter_was_pressed(),
+            confirmation.poll,
             arguments.print_notice,
             make_progress_bar(),
             check_size,
@@ -73,8 +76,3 @@ def run_import(arguments: ParsedCommandLine) -> str:
         "whose peer URL is "
         f"{urls}."
     )
-
-
-def _enter_was_pressed() -> bool:
-    """Return whether stdin has a line to read or has reached end of file."""
-    return bool(select([sys.stdin], [], [], 0)[0])

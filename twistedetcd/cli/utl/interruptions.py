@@ -1,0 +1,42 @@
+"""Lets a command clean up when a signal asks it to stop."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import ExitStack
+from threading import current_thread, main_thread
+
+
+class Interruptions:
+    """
+    A context in which the first SIGINT, SIGTERM or SIGHUP raises `KeyboardInterrupt`.
+
+    Further signals are ignored, so that they cannot abort the clean-up: closing a terminal, for example, can
+    send SIGHUP twice.  A signal that is already ignored, as under ``nohup``, or that an application handles,
+    is left alone.
+    """
+
+    def __init__(self) -> None:
+        self._is_ignoring = False
+        self._restorers = ExitStack()
+
+    def __enter__(self) -> Interruptions:
+        if current_thread() is main_thread():  # No other thread may install a handler.
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                handler = signal.getsignal(number)
+                if handler in (signal.SIG_DFL, signal.default_int_handler):
+                    self._restorers.callback(signal.signal, number, handler)
+                    signal.signal(number, self._on_signal)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._restorers.close()
+
+    def ignore(self) -> None:
+        """Ignore the signals until the context ends."""
+        self._is_ignoring = True
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        if not self._is_ignoring:
+            self.ignore()
+            raise KeyboardInterrupt
