@@ -64,6 +64,7 @@ __all__ = [
     "LeaseProvidedError",
     "LeaseTTLTooLargeError",
     "LockLostError",
+    "LoginOverloadError",
     "LongReadEndedError",
     "MemberBadURLsError",
     "MemberError",
@@ -751,6 +752,12 @@ class UnsentError(EtcdError):
 
 class UnsentTimeoutError(UnsentError, builtins.TimeoutError):
     """The call timed out before any member could be reached, so it is safe to retry."""
+
+
+class LoginOverloadError(UnsentTimeoutError, TooManyRequestsError):
+    """Overloaded members refused the client's login until the call timed out, so it is safe to retry."""
+
+    message = ""  # With the inherited text, `told` could choose this class for any refused request.
 
 
 class NotServingError(UnsentError, StoppedError):

@@ -110,6 +110,15 @@ class LoginTests(ChannelCase):
         self.assertIsInstance(error, TimeoutError)
         self.assertEqual("cannot log in as u: etcdserver: too many requests", str(error))
 
+    def test_login_that_is_refused_until_the_deadline_is_still_caught_as_too_many_requests(self) -> None:
+        self.handlers[AUTHENTICATE] = failing_with(*[TooManyRequestsError()] * 1000)
+        self.error_of(self.call(), TooManyRequestsError, CALL_SECONDS)
+
+    def test_other_refusal_for_load_is_not_taken_for_a_refused_login(self) -> None:
+        self.handlers[PUT_PATH] = failing_with(*[TooManyRequestsError()] * 1000)
+        error = self.error_of(self.call(PUT_PATH), TooManyRequestsError, CALL_SECONDS)
+        self.assertNotIsInstance(error, UnsentError)
+
     def test_rpc_waiting_for_a_shared_login_keeps_its_own_deadline(self) -> None:
         self.handlers[AUTHENTICATE] = never_respond
         slow_call = self.call(PUT_PATH, 60.0)

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import UnsentError, is_transient_error
 from twistedetcd.client.waiting import Waiters
-from twistedetcd.errors import AuthNotEnabledError, EtcdError
+from twistedetcd.errors import AuthNotEnabledError, EtcdError, LoginOverloadError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 if TYPE_CHECKING:
@@ -76,7 +76,8 @@ class PasswordAuthenticator:
         error = failure.value
         if isinstance(error, EtcdError) and is_transient_error(error):
             # The RPCs waiting for the token were never sent, so they are safe to retry.
-            raise UnsentError(f"cannot log in as {self._authenticate_request.name}: {error}") from error
+            error_class = LoginOverloadError if isinstance(error, TooManyRequestsError) else UnsentError
+            raise error_class(f"cannot log in as {self._authenticate_request.name}: {error}") from error
         failure.raiseException()
 
     def _notify_token_waiters(self, result: Any) -> None:
