@@ -155,9 +155,19 @@ def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> boo
         return False  # An empty start has the same cluster ID, but does not overrule the operator's choice.
     # Clusters that began with the same flags, such as the defaults, keep the same cluster ID for ever.  Only
     # the token and seeds in their newest records tell them apart, and a damaged record may be the newest.
-    if new is not old and (new.has_damaged_record or old.has_damaged_record or _owners_differ(live, unused)):
+    if new is not old and (new.has_damaged_record or old.has_damaged_record):
+        return False
+    if new is not old and _owners_differ(_latest_of_member(source, live), _latest_of_member(source, unused)):
         return False
     return live.timeline.cluster_id == unused.timeline.cluster_id
+
+
+def _latest_of_member(source: BackupSource, coverage: Coverage) -> Coverage:
+    """Return the member's latest timeline with records in this history; others may name a former token."""
+    member_id = coverage.timeline.member_id
+    timelines = source.history_of(coverage).timelines
+    recorded = [one for one in timelines if one.timeline.member_id == member_id and one.records]
+    return max(recorded, key=lambda one: one.last_activity_ms, default=coverage)
 
 
 def _owners_differ(one: Coverage, other: Coverage) -> bool:
