@@ -64,6 +64,13 @@ class CertificateTests(SynchronousTestCase):
         self.authority.issue("server", days=365)
         self.assertEqual({}, self.warnings_on_day(0))
 
+    def test_peer_crl_that_disappears_is_reported_although_the_member_could_start_without_it(self):
+        crl_file = self.authority.crl_file()
+        self.inspect(f"--peer-trusted-ca-file={self.authority.ca_file}", f"--peer-crl-file={crl_file}")
+        self.assertEqual({}, self.warnings_on_day(0))
+        Path(crl_file).unlink()
+        self.assertIn(f"cannot read {crl_file}", str(self.warnings_on_day(0)))
+
     def test_every_file_is_checked(self):
         flags = [f"--{role}trusted-ca-file={self.authority.ca_file}" for role in ("", "peer-")]
         for role in ("", "peer-", "peer-client-"):

@@ -65,6 +65,8 @@ class CertificateInspector:
         self._client, self._peer = client_tls_options(config), peer_tls_options(config)
         self._fingerprints: list[object] | None = None
         self._report = CertificateReport()
+        # A list that has been missing since the start must not keep renewed certificates out of the report.
+        self._expects_peer_crl = not can_start_without_peer_crl(config)
 
     def renew_and_inspect(self) -> CertificateReport:
         """Renew the certificate of ``--peer-auto-tls`` if that is due, and report on all files.  Blocks."""
@@ -75,6 +77,8 @@ class CertificateInspector:
         paths = [path for options in (self._client, self._peer) if options for path in _paths_of(options)]
         fingerprints: list[object] = [stat_fingerprint(path) for path in paths]
         if fingerprints != self._fingerprints:
+            if stat_fingerprint(self._config.peer_crl_file) is not None:
+                self._expects_peer_crl = True
             try:
                 if self._fingerprints is not None:  # At startup, unusable files stop the member.
                     self._load_contexts()
@@ -90,10 +94,7 @@ class CertificateInspector:
             if options is not None and options.cert_file:
                 ServerTLS(options).load()
         if self._peer is not None:
-            # A list that may be missing must not keep renewed certificates out of the report.
-            has_crl = stat_fingerprint(self._peer.crl_file) is not None
-            checks_revocation = has_crl or not can_start_without_peer_crl(self._config)
-            ClientTLS(self._peer, checks_revocation=checks_revocation).load()
+            ClientTLS(self._peer, checks_revocation=self._expects_peer_crl).load()
 
     def _path_by_flag(self) -> dict[str, str]:
         config, paths = self._config, {}
