@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Writer
 from twistedetcd.api.security.passwords import Passwords, is_too_late
-from twistedetcd.errors import TimeoutError, TooManyRequestsError
+from twistedetcd.errors import Code, TimeoutError, TooManyRequestsError
 
 HASH_SECONDS = 0.07
 HASHED = b"the hash of secret"
@@ -98,6 +98,13 @@ class LateLoginTests(SynchronousTestCase):
         outcomes = self.check_all()
         self.assertEqual({True, TooManyRequestsError}, set(outcomes))
         self.assertGreaterEqual(outcomes.count(True), 100)
+
+    def test_late_login_gets_a_status_that_released_clients_treat_like_a_timeout(self):
+        self.log_in(None)
+        call = SimpleNamespace(done=False, deadline=1.5 * HASH_SECONDS)
+        checking = self.passwords.matches("secret", HASHED, call)
+        self.check_all()
+        self.assertEqual(Code.UNAVAILABLE, self.failureResultOf(checking, TooManyRequestsError).value.code)
 
     def test_logins_without_a_deadline_wait_for_as_long_as_it_takes(self):
         for _ in range(200):

@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from twistedetcd.config.root_password import PASSWORD_BYTES_MAX
-from twistedetcd.errors import PasswordTooLongError, TimeoutError, TooManyRequestsError
+from twistedetcd.errors import Code, PasswordTooLongError, TimeoutError, TooManyRequestsError
 from twistedetcd.interfaces import RunInThread
 from twistedetcd.protocols.grpc.calls import ServerCall
 
@@ -109,7 +109,11 @@ class Passwords:
         return self._enqueue_bcrypt_job(check_unless_late, call).addErrback(self._refuse_if_late)
 
     def _refuse_if_late(self, failure: Failure) -> Failure:
-        return Failure(self._build_overload_error()) if failure.check(_TooLateError) else failure
+        failure.trap(_TooLateError)
+        error = self._build_overload_error()
+        # This refusal replaces a timeout. After UNKNOWN, some clients that survive a timeout would not retry.
+        error.code = Code.UNAVAILABLE
+        return Failure(error)
 
     def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall | None) -> Deferred[Any]:
         if self._queued_job_count >= QUEUED_HASHES_MAX:
