@@ -381,7 +381,8 @@ class Connection(Protocol):
     def close(self) -> None:
         """Close the connection immediately, failing all RPCs in flight."""
         self._fail_all_calls("the connection was closed")
-        self.transport.abortConnection()  # the server could delay a graceful close indefinitely
+        if not self.lost.called:  # Twisted fails to abort a TLS connection that it has lost.
+            self.transport.abortConnection()  # the server could delay a graceful close indefinitely
 
     # Called by `Call`.
 

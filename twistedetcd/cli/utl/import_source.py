@@ -97,13 +97,8 @@ class SourceCluster:
 
     def disconnect(self) -> None:
         """Close the connection.  Behind a load balancer, the next RPC may then reach another member."""
-
-        def close_if_open(connection: Connection) -> None:
-            if not connection.lost.called:  # Twisted fails to abort a TLS connection that it has lost.
-                connection.close()
-
         if self._connection is not None:
-            self._reactor.callFromThread(close_if_open, self._connection)
+            self._reactor.callFromThread(self._connection.close)
             self._connection = None
 
     def _ensure_connected(self) -> Any:
