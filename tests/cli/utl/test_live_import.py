@@ -53,6 +53,13 @@ class ConfirmationTests(SynchronousTestCase):
                     CutoverConfirmation(stdin, is_confirmed=False).poll()
                 self.assertTrue(CutoverConfirmation(stdin, is_confirmed=True).poll())
 
+    def test_background_job_reads_its_terminal_only_once_it_is_in_the_foreground(self):
+        self.keyboard.write(b"\n")
+        self.patch(os, "tcgetpgrp", lambda descriptor: os.getpgrp() + 1)
+        self.assertFalse(self.confirmation.poll())
+        self.patch(os, "tcgetpgrp", lambda descriptor: os.getpgrp())
+        self.assertTrue(self.confirmation.poll())
+
     def test_endless_input_without_a_line_does_not_block(self):
         with open("/dev/zero") as stdin:
             self.assertFalse(CutoverConfirmation(stdin, is_confirmed=False).poll())

@@ -43,7 +43,7 @@ class CutoverConfirmation:
         if self._stdin is None:
             raise _no_input_error("is closed")
         try:
-            if not select([self._stdin], [], [], 0)[0]:
+            if not select([self._stdin], [], [], 0)[0] or _is_background_job(self._stdin):
                 return None
             byte = os.read(self._stdin.fileno(), 1)
         except OSError as error:  # ``nohup`` replaces a terminal with a file that is open only for writing.
@@ -51,6 +51,14 @@ class CutoverConfirmation:
         if not byte:
             raise _no_input_error("has ended")
         return byte
+
+
+def _is_background_job(stdin: TextIO) -> bool:
+    """Return whether another job has the terminal.  A read would then suspend the import with SIGTTIN."""
+    try:
+        return os.tcgetpgrp(stdin.fileno()) != os.getpgrp()
+    except OSError:  # The input is not the controlling terminal, so job control does not apply.
+        return False
 
 
 def _no_input_error(problem: str) -> CommandError:
