@@ -106,6 +106,7 @@ class FakeSource:
         self.timeout_seconds = RPC_TIMEOUT_SECONDS
         self.member_id = FIRST_ID
         self.alarms = set()
+        self.revision = 1
         self.errors = {}
         self.is_connection_silent = False
         self.ignores_clearing = False
@@ -131,7 +132,8 @@ class FakeSource:
         elif request.action == AlarmRequest.DEACTIVATE and not self.ignores_clearing:
             listed = self.alarms & {request.memberID}
             self.alarms -= listed
-        return AlarmResponse(alarms=[{"memberID": one, "alarm": CORRUPT} for one in listed])
+        alarms = [{"memberID": one, "alarm": CORRUPT} for one in listed]
+        return AlarmResponse(header={"revision": self.revision}, alarms=alarms)
 
 
 class AlarmTests(SynchronousTestCase):
@@ -192,6 +194,22 @@ class AlarmTests(SynchronousTestCase):
             self.alarm.activate()
             self.assertRaisesRegex(StillBlockedError, "did not raise", self.alarm.clear)
             self.assertEqual({member_id}, self.source.alarms)
+
+    def test_disarmed_alarm_fails_the_check_and_needs_no_clearing(self):
+        for earlier_alarms in (set(), {FIRST_ID}):
+            self.source.alarms = earlier_alarms
+            revision = self.alarm.activate()
+            self.alarm.check_still_blocked(revision)
+            self.source.alarms = set()
+            self.assertRaisesRegex(MemberError, "was cleared", self.alarm.check_still_blocked, revision)
+            self.alarm.clear()
+
+    def test_write_fails_the_check_although_another_import_has_raised_the_alarm_again(self):
+        revision = self.alarm.activate()
+        self.source.revision += 1
+        self.assertRaisesRegex(MemberError, "was cleared", self.alarm.check_still_blocked, revision)
+        self.assertRaisesRegex(StillBlockedError, "did not raise", self.alarm.clear)
+        self.assertEqual({FIRST_ID}, self.source.alarms)
 
 
 class CutoverTests(SynchronousTestCase):

@@ -174,6 +174,12 @@ class SingleMemberTests(ImportCase):
         self.assertEqual(INTERRUPTED, self.finish())
         self.assert_nothing_changed()
 
+    def test_import_fails_if_its_alarm_is_disarmed_during_the_cutover(self):
+        self.run_until("restore_into_staging_dir")
+        self.assert_blocked_until_disarmed()
+        self.assertIn("alarm was cleared", self.finish())
+        self.assert_nothing_changed()
+
 
 @if_long
 class InputTests(ImportCase):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from enum import Enum
 
 from twistedetcd.cli.utl.import_source import SourceCluster
-from twistedetcd.errors import Code, EtcdError, UnsentError
+from twistedetcd.errors import Code, EtcdError, MemberError, UnsentError
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest, AlarmResponse
 from twistedetcd.protocols.tls import TLSFileError
 
@@ -26,7 +26,7 @@ class StillBlockedError(Exception):
 
 class _State(Enum):
     NOT_RAISED = "there is nothing to clear"
-    FOREIGN = "the member had the alarm already, from real corruption or an earlier import"
+    FOREIGN = "the alarm comes from real corruption or from another import"
     REQUESTED = "the source may have applied the request, or may apply it later"
     RAISED = "the source has applied the request"
 
@@ -64,6 +64,20 @@ class CutoverAlarm:
             raise
         self._state = _State.RAISED
         return response.header.revision
+
+    def check_still_blocked(self, revision: int) -> None:
+        """
+        Check that the source has had the alarm ever since it reached ``revision``.
+
+        Raises:
+            MemberError: An operator or another import has cleared the alarm, so the copy may lack writes.
+        """
+        listed = self._request(AlarmRequest.GET)
+        is_blocked = bool(_corrupt_member_ids(listed))
+        if is_blocked and listed.header.revision <= revision:
+            return
+        self._state = _State.FOREIGN if is_blocked else _State.NOT_RAISED
+        raise MemberError("the source etcd's alarm was cleared during the cutover; run the import again")
 
     def clear(self) -> None:
         """

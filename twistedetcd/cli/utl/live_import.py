@@ -166,6 +166,7 @@ class _LiveImport:
             member, path, options, lambda done: progress((1 + done) / 2), self._replicate_until_cutover
         )
         os.remove(path)
+        self._alarm.check_still_blocked(self._change_stream.revision)
 
     def _unblock_source(self, import_error: BaseException) -> None:
         """Clear the alarm.  This prints nothing, because printing fails once the terminal is gone."""
