@@ -153,6 +153,8 @@ def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> boo
         return True
     if new is not old and any(one.kept_timeline_id in old.timeline_ids for one in source.facts.keeps):
         return False  # An empty start has the same cluster ID, but does not overrule the operator's choice.
+    if new is not old and any(one.replaces(new) for one in source.facts.histories):
+        return False  # Its cluster continues in the later history, perhaps with another token.
     # Clusters that began with the same flags, such as the defaults, keep the same cluster ID for ever.  Only
     # the token and seeds in their newest records tell them apart, and a damaged record may be the newest.
     if new is not old and (new.has_damaged_record or old.has_damaged_record):
