@@ -96,7 +96,7 @@ class WALTypeTests(PluginCase):
     def test_new_wal_of_a_wrapping_plugin_refuses_the_segments_after_restarts(self):
         self.create_member("inverted")
         self.start_with("inverted")
-        self.assertIn("start the member with --wal=inverted", self.refusal("segments"))
+        self.assertIn("set wal to inverted (flag or config file)", self.refusal("segments"))
 
     def test_plugin_that_only_observes_the_segments_can_be_added_and_removed(self):
         """For example, after a restore without ``--wal``."""
@@ -122,7 +122,7 @@ class WALTypeTests(PluginCase):
 
     def test_recorded_segments_refuse_a_plugin_with_other_files(self):
         self.record.write_text("segments")
-        self.assertIn("start the member with --wal=segments", self.refusal("sqlite"))
+        self.assertIn("set wal to segments (flag or config file)", self.refusal("sqlite"))
 
     def test_conversion_rewrites_the_entries_in_both_directions(self):
         self.convert_to_inverted()
@@ -136,7 +136,7 @@ class WALTypeTests(PluginCase):
         utl("export", self.root / "db", f"--data-dir={self.data}")
         shutil.rmtree(self.data)
         utl("snapshot", "restore", self.root / "db", f"--data-dir={self.data}", "--wal=inverted")
-        self.assertIn("--wal=inverted", self.refusal("segments"))
+        self.assertIn("set wal to inverted", self.refusal("segments"))
 
     def test_without_a_record_the_flag_decides_and_nothing_is_recorded(self):
         self.convert_to_inverted()
@@ -185,7 +185,7 @@ class WALTypeTests(PluginCase):
         self.assertEqual(["log.sqlite"], os.listdir(self.wal))
         self.installed["inverted"] = InvertedFactory(self.installed["sqlite"])
         self.create_member("inverted")
-        self.assertIn("--wal=inverted", self.refusal("sqlite"))
+        self.assertIn("set wal to inverted", self.refusal("sqlite"))
 
     def test_wal_is_closed_if_its_type_cannot_be_recorded(self):
         def fail(*arguments):
