@@ -678,11 +678,14 @@ class OpenedKeyTests(SingleMemberCase):
             expect(self.value).to_be_in_viewport(ratio=1)
 
     def with_the_keyboard(self):
-        """Tab skips the other rows, j continues at the opened row, and the slider keeps the focus."""
+        """Tab skips the other rows, Shift+Tab and j return to them, and the slider keeps the focus."""
         self.page.set_viewport_size(DESKTOP)
         rows = self.page.locator("a.row")
         rows.nth(2).press("Enter")
         expect(self.value).to_have_text("job 2")
+        self.page.keyboard.press("Shift+Tab")
+        expect(rows.nth(2)).to_be_focused()
+        self.page.keyboard.press("Enter")
         for _ in ("name", "Edit", "Delete", "Text", "JSON", "Hex", "value"):
             self.page.keyboard.press("Tab")
         expect(self.value).to_be_focused()

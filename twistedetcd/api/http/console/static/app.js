@@ -111,6 +111,7 @@ function onKey(event) {
   // Opening a key moves the focus to its value, from where the steps continue at the key's row.
   const row = event.target.closest(".opened") ? find("a.row[aria-current=true]") : document.activeElement;
   if (view) location.hash = link(view);
+  else if (event.key === "Tab" && event.shiftKey && row && event.target.matches(".opened")) row.focus();
   else if (event.key === "/") find("input[type=search]")?.focus();
   else if (step && rows.length) rows[rows.indexOf(row) + step]?.focus();
   else return;
