@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from unittest import mock
 
 from twisted.internet import reactor
-from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
@@ -40,6 +40,7 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
     WatchCreateRequest,
+    WatchRequest,
     WatchResponse,
 )
 from twistedetcd.protocols.tls import TLSOptions
@@ -363,6 +364,16 @@ class WatchTests(ClientCase):
         reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
         channel.received(WatchResponse(canceled=True, cancel_reason=reason))
         self.failureResultOf(watch.next(), PermissionDeniedError)
+
+    def test_backlog_reaches_many_in_process_watches_in_small_responses(self) -> None:
+        responses: list[WatchResponse] = []
+        for _ in range(50):
+            call = self.channel.open("/etcdserverpb.Watch/Watch", responses.append)
+            call.send(WatchRequest(create_request={"key": b"k"}), lasts=True)
+        self.result(gatherResults([self.client.put(b"k", b"v") for _ in range(200)]))
+        self.running.pump(0.1)
+        self.assertEqual(50 * 200, sum(len(response.events) for response in responses))
+        self.assertIn(max(len(response.events) for response in responses), range(2, 30))
 
     def test_cancelling_a_key_range_mirror_before_its_initial_load_ends_iteration(self) -> None:
         mirror = self.client.mirror(*prefix(b""))

@@ -7,7 +7,7 @@ would too, but a compaction cancels lagging watches, and they get no progress no
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from twistedetcd.mvcc.events import Batch
 from twistedetcd.mvcc.watch_index import WatchGroup
@@ -24,10 +24,26 @@ CHANGES_MAX: Final = 2000
 """Changes are matched against the watches, whether or not any watch receives them."""
 EVENTS_MAX: Final = 10_000
 """Events are encoded once for each watch group."""
+EVENTS_PER_IN_PROCESS_EVENT: Final = 10
+"""What each event adds towards `EVENTS_MAX` for an in-process watch, whose consumer runs in the same turn."""
 RECEIVER_CALLS_MAX: Final = 5000
 """A receiver is called once for each of its groups.  Fewer calls would not span several busy prefixes."""
 DELIVERED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes are copied once for each watch."""
+
+
+class _WatchCounts(NamedTuple):
+    total: int
+    in_process: int
+
+
+def _count_watches(group: WatchGroup) -> _WatchCounts:
+    total = in_process = 0
+    for receiver, watches in group.receivers.items():
+        total += len(watches)
+        if getattr(receiver, "is_in_process", False):  # `IWatchReceiver` does not require the attribute.
+            in_process += len(watches)
+    return _WatchCounts(total, in_process)
 
 
 class RevisionMerge:
@@ -36,13 +52,14 @@ class RevisionMerge:
 
     Attributes:
         change_count: The number of changes in the added revisions.
+        event_count: The work that their events cause, in the units of `EVENTS_MAX`.
     """
 
     def __init__(self, batches: dict[WatchGroup, Batch]) -> None:
         self._batches = batches
-        self._watch_counts: dict[WatchGroup, int] = {}
+        self._watch_counts: dict[WatchGroup, _WatchCounts] = {}
         self.change_count = 0
-        self._event_count = 0
+        self.event_count = 0
         self._receiver_call_count = 0
         self._delivered_bytes = 0
 
@@ -51,7 +68,7 @@ class RevisionMerge:
         """Whether the added revisions are as much work as one turn allows."""
         return (
             self.change_count >= CHANGES_MAX
-            or self._event_count >= EVENTS_MAX
+            or self.event_count >= EVENTS_MAX
             or self._receiver_call_count >= RECEIVER_CALLS_MAX
             or self._delivered_bytes >= DELIVERED_BYTES_MAX
         )
@@ -71,9 +88,10 @@ class RevisionMerge:
         self.change_count += change_count
         for group, addition in additions.items():
             if group not in self._watch_counts:
-                self._watch_counts[group] = sum(map(len, group.receivers.values()))
-            self._event_count += len(addition.events)
-            self._delivered_bytes += addition.bytes * self._watch_counts[group]
+                self._watch_counts[group] = _count_watches(group)
+            counts = self._watch_counts[group]
+            self.event_count += len(addition.events) * (1 + counts.in_process * EVENTS_PER_IN_PROCESS_EVENT)
+            self._delivered_bytes += addition.bytes * counts.total
             if group in self._batches:
                 self._batches[group].extend(addition)
             else:
