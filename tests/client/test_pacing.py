@@ -64,6 +64,27 @@ class WatchTests(PacingCase):
             self.assertEqual(15, watch.revision)
             patch.restore()
 
+    def test_callback_that_asks_for_the_next_event_receives_a_large_response_at_once(self):
+        watch, revisions = self.watch(), []
+        expected = list(range(5, 3000))
+
+        def on_event(event):
+            if event is not None:
+                revisions.append(event.kv.mod_revision)
+                watch.next().addCallback(on_event)
+
+        watch.next().addCallback(on_event)
+        self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": at}} for at in expected]))
+        self.assertEqual(expected, revisions)
+
+    def test_events_that_a_callback_has_left_are_all_available_without_waiting(self):
+        watch = self.watch()
+        first = watch.next()
+        self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": at}} for at in range(5, 105)]))
+        self.assertEqual(5, self.successResultOf(first).kv.mod_revision)
+        for revision in range(6, 105):
+            self.assertEqual(revision, self.successResultOf(watch.next()).kv.mod_revision)
+
 
 class LeaseTests(PacingCase):
     def test_renewal_is_due_a_third_of_the_ttl_after_the_last_was_sent(self):

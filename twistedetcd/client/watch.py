@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from inspect import isawaitable
+from math import inf
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -44,6 +45,12 @@ BUFFERED_EVENTS_MAX = 10_000
 """Number of buffered events above which a watch is suspended.  It resumes once half are consumed."""
 BUFFERED_BYTES_MAX = 32 << 20
 """The same limit for the encoded size of the buffered events.  The last response may exceed either."""
+NESTED_EVENTS_MAX = 32
+"""
+How many buffered events `Watch.next` returns at once to the callback of an earlier event.
+
+A callback that adds itself to each result recurses, so a large response would exceed Python's stack limit.
+"""
 INITIAL_BACKOFF_SECONDS = 0.2
 BACKOFF_SECONDS_MAX = 5.0
 _ALL_WATCHES_ID = -1  # marks the response to a progress request
@@ -168,6 +175,8 @@ class WatchStream:
         """The last revision and size of each response with unread events.  One event keeps it all alive."""
         self._buffered_bytes = 0
         self._event_waiter: Deferred[Event | None] | None = None
+        self._nested_events_left = inf
+        """Finite only while `_deliver_buffered_events` runs a callback."""
         self._watch_ended_signal = OneShotSignal()
         self._watch_call: IOpenCall | None = None
         self._stream_reopen_timer = Timer(clock)
@@ -272,7 +281,7 @@ class WatchStream:
             self._last_received_revision = last
             self._unconfirmed_progress_revision = -1
             self._buffered_events += response.events
-            self._deliver_next_event()
+            self._deliver_buffered_events()
             if self._buffered_events:  # measuring encodes the response, so skip it if the consumer keeps up
                 size = response.ByteSize()
                 self._buffered_responses.append((last, size))
@@ -350,7 +359,9 @@ class WatchStream:
             raise RuntimeError("another task is already waiting on this watch: use one watch per task")
         waiter: Deferred[Event | None] = Deferred(self._on_event_waiter_cancelled)
         self._event_waiter = waiter
-        self._deliver_next_event()
+        self._nested_events_left -= 1
+        if self._nested_events_left >= 0 or not self._buffered_events:
+            self._deliver_next_event()
         return waiter
 
     def _on_event_waiter_cancelled(self, _: object) -> None:
@@ -364,6 +375,14 @@ class WatchStream:
             self.revision = events[-1].kv.mod_revision
         self._reopen_stream_if_drained()
         return events
+
+    def _deliver_buffered_events(self) -> None:
+        """Deliver events while the application waits for one; see `NESTED_EVENTS_MAX`."""
+        outer_events_left = self._nested_events_left  # A callback can make an embedded member respond.
+        while self._event_waiter is not None and self._buffered_events:
+            self._nested_events_left = NESTED_EVENTS_MAX
+            self._deliver_next_event()
+        self._nested_events_left = outer_events_left
 
     def _deliver_next_event(self) -> None:
         waiter = self._event_waiter
