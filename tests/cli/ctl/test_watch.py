@@ -45,6 +45,12 @@ class WatchTests(CtlCase):
         result = self.run_line("watch a --rev=1 -- tell")
         self.assertEqual((1, 'command ["tell"] error (exit status 3)\n'), (result.status, result.errors))
 
+    def test_command_gets_the_revision_of_its_event_if_a_response_has_several(self) -> None:
+        self.run_ok("put a 1")
+        self.run_ok("put a 2")
+        self.run_line("watch a --rev=1 -- tell")
+        self.assertEqual(["2", "3"], [environ["ETCD_WATCH_REVISION"] for _, environ in self.process.programs])
+
     def test_environment_variables_set_watch_range_and_conflict_with_arguments(self) -> None:
         self.run_ok("put b 1")
         environ = {"ETCDCTL_WATCH_KEY": "a", "ETCDCTL_WATCH_RANGE_END": "c"}

@@ -188,7 +188,7 @@ class _WatchStream:
         if watch.command:
             call.pause()
             for event in response.events:
-                await self._run_event_command(watch.command, event, response.header.revision)
+                await self._run_event_command(watch.command, event)
             call.resume()
 
     def _event_lines(self, response: WatchResponse) -> Iterator[str]:
@@ -197,10 +197,11 @@ class _WatchStream:
             records = [event.prev_kv, event.kv] if event.HasField("prev_kv") else [event.kv]
             yield from self._invocation.display.key_value_lines(records)
 
-    async def _run_event_command(self, command: Sequence[str], event: Event, revision: int) -> None:
+    async def _run_event_command(self, command: Sequence[str], event: Event) -> None:
         environ = {
             **self._invocation.environ,
-            "ETCD_WATCH_REVISION": str(revision),
+            # etcdctl passes the header's revision, which is that of the response's last event, or later.
+            "ETCD_WATCH_REVISION": str(event.kv.mod_revision),
             "ETCD_WATCH_EVENT_TYPE": quoted(Event.EventType.Name(event.type)),
             "ETCD_WATCH_KEY": quoted_bytes(event.kv.key),
             "ETCD_WATCH_VALUE": quoted_bytes(event.kv.value),
