@@ -295,6 +295,11 @@ class WindowTests(ConnectionCase):
 class GoawayTests(ConnectionCase):
     """Graceful shutdown of a connection."""
 
+    def test_idle_connection_closes_without_a_producer_for_which_tls_would_wait(self) -> None:
+        self.connection.dataReceived(goaway(0))
+        self.assertTrue(self.transport.disconnecting)
+        self.assertIsNone(self.transport.producer)
+
     def test_goaway_lets_accepted_rpcs_finish_and_fails_the_rest_as_unsent(self) -> None:
         accepted, missed = (self.connection.call(PUT, PutRequest()) for _ in range(2))
         self.connection.dataReceived(goaway(1, b"graceful_stop"))
@@ -507,6 +512,12 @@ class KeepaliveTests(ConnectionCase):
         self.clock.advance(PING_TIMEOUT_SECONDS)
         self.assertIn("ping timed out", self.connection.retire_reason)
 
+    def test_calls_in_flight_fail_as_soon_as_the_ping_after_a_timeout_is_overdue(self) -> None:
+        waiting = self.connection.call(RANGE, RangeRequest())
+        self.connection.call(RANGE, RangeRequest(), 1.0).addErrback(lambda _: None)
+        self.clock.pump([1.0, PING_TIMEOUT_SECONDS])
+        self.assertIn("ping timed out", self.error_message(waiting))
+
     def cancel_call_after(self, seconds: float) -> None:
         call = self.connection.call(RANGE, RangeRequest())
         self.clock.advance(seconds)
@@ -550,6 +561,7 @@ class KeepaliveTests(ConnectionCase):
 
     def test_silent_connection_is_aborted_when_its_last_call_ends(self) -> None:
         waiting = self.drain_after_unanswered_ping()
+        self.assertTrue(self.connection.is_unresponsive)
         waiting.cancel()
         self.failureResultOf(waiting, CancelledError)
         self.assertTrue(self.transport.disconnected)

@@ -177,6 +177,14 @@ class StopTests(ServiceCase):
             await etcd.stopService()
             self.assert_nothing_left()
 
+    async def test_start_does_not_open_the_client_ports_of_a_member_that_has_just_failed(self):
+        etcd = await self.started()
+        fail_member(etcd)
+        await until(lambda: not etcd.client_ports)
+        with self.assertRaises(StoppedError):
+            await etcd._slot.opened.listen_for_clients([])
+        self.assertEqual([], etcd.client_ports)
+
     async def test_member_that_on_fatal_restarts_keeps_its_new_ports(self):
         def restart(_):
             etcd.stopService()

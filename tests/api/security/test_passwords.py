@@ -106,6 +106,14 @@ class LateLoginTests(SynchronousTestCase):
         self.check_all()
         self.assertEqual(Code.UNAVAILABLE, self.failureResultOf(checking, TooManyRequestsError).value.code)
 
+    def test_login_whose_caller_has_left_is_not_counted_as_refused(self):
+        refuse = Mock()
+        self.passwords = Passwords(self.thread, refuse=refuse, now=self.clock.seconds)
+        self.log_in(1.0)
+        self.clock.advance(1.0)
+        self.assertEqual([TimeoutError], self.check_all())
+        refuse.assert_not_called()
+
     def test_logins_without_a_deadline_wait_for_as_long_as_it_takes(self):
         for _ in range(200):
             self.log_in(None)

@@ -221,3 +221,17 @@ class CutoverTests(SynchronousTestCase):
         live_import = _LiveImport(source, should_cut_over=lambda: True, report=Mock(), check_size=Mock())
         with self.assertRaisesRegex(MemberError, "stream closed"):
             live_import._replicate_until_cutover(backend=Mock())
+
+    def test_copy_catches_up_before_the_source_is_blocked(self):
+        source = create_autospec(SourceCluster, instance=True)
+        source.status.side_effect = [StatusResponse(header={"revision": revision}) for revision in (5, 6)]
+        source.watch.return_value = iter([])  # Catching up fails, and so ends the import.
+        live_import = _LiveImport(source, should_cut_over=lambda: True, report=Mock(), check_size=Mock())
+        with self.assertRaisesRegex(MemberError, "stream closed"):
+            live_import._replicate_until_cutover(backend=Mock())
+        source.call.assert_not_called()
+
+    def test_source_without_history_is_not_watched_for_its_compacted_revision(self):
+        source = create_autospec(SourceCluster, instance=True)
+        source.status.return_value = StatusResponse(header={"revision": 1})
+        self.assertEqual(0, SourceCluster.compact_revision(source))

@@ -1,7 +1,11 @@
-"""Which differences between the flags of two members count."""
+"""The comparison of two members' seeds and tokens."""
 
+from unittest.mock import Mock
+
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.server.auto.flag_comparison import FlagComparison
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.server.auto.recognition import SEEDS_FLAG, TOKEN_FLAG, find_different_flags
 
@@ -22,3 +26,15 @@ class DifferentFlagTests(SynchronousTestCase):
         ):
             theirs = Status(token=token, seed_urls=seed_urls)
             self.assertEqual(expected, find_different_flags(ours, theirs), theirs)
+
+
+class StopTests(SynchronousTestCase):
+    def test_stop_cancels_the_request_to_a_silent_peer(self):
+        context, requester, cancel = Mock(), Mock(), Mock()
+        context.cluster.members = [Mock(id=2)]
+        requester.status.return_value = Deferred(cancel)
+        comparison = FlagComparison(context, requester, Status)
+        comparison.poll()
+        cancel.assert_not_called()
+        comparison.stop()
+        cancel.assert_called_once()
