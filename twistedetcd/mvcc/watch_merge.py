@@ -24,8 +24,8 @@ CHANGES_MAX: Final = 2000
 """Changes are matched against the watches, whether or not any watch receives them."""
 EVENTS_MAX: Final = 10_000
 """Events are encoded once for each watch group."""
-EVENTS_PER_IN_PROCESS_EVENT: Final = 10
-"""What each event adds towards `EVENTS_MAX` for an in-process watch, whose consumer runs in the same turn."""
+IN_PROCESS_DELIVERIES_MAX: Final = 1000
+"""An in-process watch's consumer handles each revision in the same turn, so merging saves it little."""
 RECEIVER_CALLS_MAX: Final = 5000
 """A receiver is called once for each of its groups.  Fewer calls would not span several busy prefixes."""
 DELIVERED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -52,14 +52,15 @@ class RevisionMerge:
 
     Attributes:
         change_count: The number of changes in the added revisions.
-        event_count: The work that their events cause, in the units of `EVENTS_MAX`.
+        in_process_delivery_count: For each added revision, the in-process watches that receive it, in total.
     """
 
     def __init__(self, batches: dict[WatchGroup, Batch]) -> None:
         self._batches = batches
         self._watch_counts: dict[WatchGroup, _WatchCounts] = {}
         self.change_count = 0
-        self.event_count = 0
+        self.in_process_delivery_count = 0
+        self._event_count = 0
         self._receiver_call_count = 0
         self._delivered_bytes = 0
 
@@ -68,7 +69,8 @@ class RevisionMerge:
         """Whether the added revisions are as much work as one turn allows."""
         return (
             self.change_count >= CHANGES_MAX
-            or self.event_count >= EVENTS_MAX
+            or self._event_count >= EVENTS_MAX
+            or self.in_process_delivery_count >= IN_PROCESS_DELIVERIES_MAX
             or self._receiver_call_count >= RECEIVER_CALLS_MAX
             or self._delivered_bytes >= DELIVERED_BYTES_MAX
         )
@@ -90,7 +92,8 @@ class RevisionMerge:
             if group not in self._watch_counts:
                 self._watch_counts[group] = _count_watches(group)
             counts = self._watch_counts[group]
-            self.event_count += len(addition.events) * (1 + counts.in_process * EVENTS_PER_IN_PROCESS_EVENT)
+            self._event_count += len(addition.events)
+            self.in_process_delivery_count += counts.in_process
             self._delivered_bytes += addition.bytes * counts.total
             if group in self._batches:
                 self._batches[group].extend(addition)
