@@ -64,7 +64,7 @@ class WatchTests(PacingCase):
             self.assertEqual(15, watch.revision)
             patch.restore()
 
-    def test_callback_that_asks_for_the_next_event_receives_a_large_response_at_once(self):
+    def test_callback_that_asks_for_the_next_event_receives_many_revisions_from_one_response(self):
         watch, revisions = self.watch(), []
         expected = list(range(5, 3000))
 
@@ -76,6 +76,12 @@ class WatchTests(PacingCase):
         watch.next().addCallback(on_event)
         self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": at}} for at in expected]))
         self.assertEqual(expected, revisions)
+
+    def test_callback_gets_the_rest_of_its_revision_without_waiting(self):
+        watch = self.watch()
+        rest = watch.next().addCallback(lambda _: [self.successResultOf(watch.next()) for _ in range(99)])
+        self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": 5}}] * 100))
+        self.assertEqual(99, len(self.successResultOf(rest)))
 
     def test_events_that_a_callback_has_left_are_all_available_without_waiting(self):
         watch = self.watch()

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from inspect import isawaitable
-from math import inf
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -45,12 +44,6 @@ BUFFERED_EVENTS_MAX = 10_000
 """Number of buffered events above which a watch is suspended.  It resumes once half are consumed."""
 BUFFERED_BYTES_MAX = 32 << 20
 """The same limit for the encoded size of the buffered events.  The last response may exceed either."""
-NESTED_EVENTS_MAX = 32
-"""
-How many buffered events `Watch.next` returns at once to the callback of an earlier event.
-
-A callback that adds itself to each result recurses, so a large response would exceed Python's stack limit.
-"""
 INITIAL_BACKOFF_SECONDS = 0.2
 BACKOFF_SECONDS_MAX = 5.0
 _ALL_WATCHES_ID = -1  # marks the response to a progress request
@@ -120,6 +113,8 @@ class Watch:
         """
         Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
 
+        To handle events with a callback, use `each`.  A chain of callbacks recurses while events are waiting.
+
         Raises:
             CompactedError: The next revision was compacted, or the store's revision has gone back.  Read
                 the keys again and watch from there.
@@ -175,8 +170,8 @@ class WatchStream:
         """The last revision and size of each response with unread events.  One event keeps it all alive."""
         self._buffered_bytes = 0
         self._event_waiter: Deferred[Event | None] | None = None
-        self._nested_events_left = inf
-        """Finite only while `_deliver_buffered_events` runs a callback."""
+        self._revision_in_callback = 0
+        """The revision whose callback `_deliver_revisions` is running, if any."""
         self._watch_ended_signal = OneShotSignal()
         self._watch_call: IOpenCall | None = None
         self._stream_reopen_timer = Timer(clock)
@@ -281,7 +276,7 @@ class WatchStream:
             self._last_received_revision = last
             self._unconfirmed_progress_revision = -1
             self._buffered_events += response.events
-            self._deliver_buffered_events()
+            self._deliver_revisions()
             if self._buffered_events:  # measuring encodes the response, so skip it if the consumer keeps up
                 size = response.ByteSize()
                 self._buffered_responses.append((last, size))
@@ -359,8 +354,8 @@ class WatchStream:
             raise RuntimeError("another task is already waiting on this watch: use one watch per task")
         waiter: Deferred[Event | None] = Deferred(self._on_event_waiter_cancelled)
         self._event_waiter = waiter
-        self._nested_events_left -= 1
-        if self._nested_events_left >= 0 or not self._buffered_events:
+        events = self._buffered_events
+        if not (events and 0 < self._revision_in_callback < events[0].kv.mod_revision):
             self._deliver_next_event()
         return waiter
 
@@ -376,13 +371,18 @@ class WatchStream:
         self._reopen_stream_if_drained()
         return events
 
-    def _deliver_buffered_events(self) -> None:
-        """Deliver events while the application waits for one; see `NESTED_EVENTS_MAX`."""
-        outer_events_left = self._nested_events_left  # A callback can make an embedded member respond.
+    def _deliver_revisions(self) -> None:
+        """
+        Deliver the buffered revisions in turn, for as long as the application waits for an event.
+
+        `next` leaves each later revision to this loop.  Otherwise a callback that adds itself to each result
+        would recurse through all revisions of a response, and exceed Python's stack limit.
+        """
+        outer_revision = self._revision_in_callback  # A callback can make an embedded member respond.
         while self._event_waiter is not None and self._buffered_events:
-            self._nested_events_left = NESTED_EVENTS_MAX
+            self._revision_in_callback = self._buffered_events[0].kv.mod_revision
             self._deliver_next_event()
-        self._nested_events_left = outer_events_left
+        self._revision_in_callback = outer_revision
 
     def _deliver_next_event(self) -> None:
         waiter = self._event_waiter
