@@ -77,6 +77,19 @@ class WatchTests(PacingCase):
         self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": at}} for at in expected]))
         self.assertEqual(expected, revisions)
 
+    def test_callback_that_resumes_after_a_pause_receives_many_buffered_revisions(self):
+        watch, revisions = self.watch(), []
+        expected = list(range(5, 3000))
+
+        def on_event(event):
+            revisions.append(event.kv.mod_revision)
+            watch.next().addCallback(on_event)
+
+        self.calls[-1].respond(WatchResponse(events=[{"kv": {"mod_revision": at}} for at in expected]))
+        watch.next().addCallback(on_event)
+        self.assertEqual(0, self.run_timer())
+        self.assertEqual(expected, revisions)
+
     def test_callback_gets_the_rest_of_its_revision_without_waiting(self):
         watch = self.watch()
         rest = watch.next().addCallback(lambda _: [self.successResultOf(watch.next()) for _ in range(99)])

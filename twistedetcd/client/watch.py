@@ -10,6 +10,7 @@ emptied or restored.  A linearizable read tells which, and the latter ends the w
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable
 from inspect import isawaitable
@@ -54,6 +55,15 @@ _NON_RETRYABLE_STATUS_CODES = {
     Code.UNIMPLEMENTED,
 }
 """Status codes that fail a watch permanently, because a retry would not help."""
+
+
+def _is_stack_half_full() -> bool:
+    """Whether the caller has used half of Python's recursion limit.  A callback may need the other half."""
+    try:
+        sys._getframe(sys.getrecursionlimit() // 2)
+    except ValueError:
+        return False
+    return True
 
 
 class Watch:
@@ -113,7 +123,7 @@ class Watch:
         """
         Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
 
-        To handle events with a callback, use `each`.  A chain of callbacks recurses while events are waiting.
+        To handle events with a callback, use `each`.  A chain of callbacks recurses within a revision.
 
         Raises:
             CompactedError: The next revision was compacted, or the store's revision has gone back.  Read
@@ -355,7 +365,10 @@ class WatchStream:
         waiter: Deferred[Event | None] = Deferred(self._on_event_waiter_cancelled)
         self._event_waiter = waiter
         events = self._buffered_events
-        if not (events and 0 < self._revision_in_callback < events[0].kv.mod_revision):
+        if events and not self._revision_in_callback and _is_stack_half_full():
+            # A chain of callbacks that began outside `_deliver_revisions` is recursing through the buffer.
+            self._clock.callLater(0, self._deliver_revisions)
+        elif not (events and 0 < self._revision_in_callback < events[0].kv.mod_revision):
             self._deliver_next_event()
         return waiter
 
