@@ -5,6 +5,7 @@ from dataclasses import replace
 from io import BytesIO
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.endpoints import AdoptedStreamServerEndpoint
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from twisted.web.client import Agent, FileBodyProducer, readBody
@@ -17,6 +18,7 @@ from twistedetcd.errors import MemberError, NotServingError, StoppedError, Unsen
 from twistedetcd.interfaces import IPeerObservatory, IPeerTransport
 from twistedetcd.pb.health_pb2 import HealthCheckRequest
 from twistedetcd.server.messaging.peer_rpcs import SHUTDOWN_NOTICE_RPC
+from twistedetcd.startup import clientports
 
 PAGES = {b"mine": Data(b"my page", "text/plain")}
 PEER_ID = 7
@@ -125,6 +127,46 @@ class ClientTests(ServiceCase):
             error = await self.assertFailure(client.put("key", ""), StoppedError)
         self.successResultOf(saving)
         self.assertNotIsInstance(error, UnsentError)
+
+
+class InheritedSocketTests(ServiceCase):
+    """The test keeps the socket open, as systemd does."""
+
+    async def start_with_inherited_socket(self):
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        endpoint = AdoptedStreamServerEndpoint(reactor, listener.dup().detach(), socket.AF_INET)
+        self.patch(clientports, "serverFromString", lambda *_: endpoint)
+        return await self.started(endpoints=["systemd:domain=INET:index=0"])
+
+    async def test_only_the_inherited_socket_stays_open_and_its_calls_fail(self):
+        etcd = await self.start_with_inherited_socket()
+        ordinary, inherited = etcd.client_ports
+        fail_member(etcd)
+        await until(lambda: not ordinary.connected)
+        self.assertEqual([inherited], etcd.client_ports)
+        async with connect(self.url) as client:
+            client.channel.jitter = lambda: 1e6  # The first backoff passes the deadline.
+            await self.assertFailure(client.put("key", ""), NotServingError)
+        status, _ = await fetch(self.url + "/livez")
+        self.assertEqual(503, status)
+        await etcd.stopService()
+        self.assertFalse(inherited.connected)
+
+    async def test_disconnection_does_not_wait_for_clients_that_connect_later(self):
+        """A stop waits for the disconnection, which a stream of new clients would prolong for ever."""
+        etcd = await self.start_with_inherited_socket()
+        opened = etcd._slot.opened
+        connections = opened.client_ports.factory.connections
+        async with connect(url_of(etcd)) as earlier, connect(self.url) as later:
+            await earlier.put("key", "")
+            fail_member(etcd)
+            await until(lambda: not connections)
+            self.assertEqual(1, len(etcd.client_ports))
+            later.channel.jitter = lambda: 1e6  # The first backoff passes the deadline.
+            await self.assertFailure(later.put("key", ""), NotServingError)
+            await opened.disconnection.stop()
+            self.assertEqual(1, len(connections))
 
 
 class TransportTests(ServiceCase):

@@ -50,7 +50,7 @@ def can_open_at_once(slot: MemberSlot) -> bool:
 
 def can_reopen(slot: MemberSlot, error: BaseException | None) -> bool:
     """Return whether the open member can recover from an error by starting again."""
-    if any(endpoint.startswith("systemd:") for endpoint in slot.extensions.endpoints):
+    if slot.extensions.inherits_socket:
         return False  # An inherited socket cannot be opened again.
     return slot.opened is not None and may_reopen(slot.config, error)
 
