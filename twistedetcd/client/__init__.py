@@ -7,8 +7,9 @@ An etcd client for Twisted applications, and its gRPC transport.
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
 - ``inspection``: its methods for key history, reverting, space usage and client load.
-- ``channel``: the network channel, with load balancing (``balancer``, ``pool``), ``retry`` and ``login``.
-- ``connection``, ``headers``, ``dialing``, ``tls``, ``addresses``: a single gRPC connection.
+- ``channel``: the network channel, with load balancing (``balancer``, ``pool``), ``write_order``, ``retry``
+  and ``login``.
+- ``connection``, ``health``, ``headers``, ``dialing``, ``tls``, ``addresses``: a single gRPC connection.
 
 A write is retried only if it was certainly not applied; a wrong rule in ``retry`` could apply it twice.
 This package reaches members only through etcd's API and never imports ``api`` or ``server``.

@@ -15,7 +15,8 @@ from twistedetcd.client.addresses import UNIX_SCHEMES
 from twistedetcd.client.addresses import EndpointAddress as EndpointAddress
 from twistedetcd.client.addresses import parse_endpoint as parse_endpoint
 from twistedetcd.client.addresses import parse_tcp_or_unix_endpoint as parse_tcp_or_unix_endpoint
-from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_INTERVAL_SECONDS_MIN, Connection
+from twistedetcd.client.connection import MESSAGE_BYTES_MAX, Connection
+from twistedetcd.client.health import PING_INTERVAL_SECONDS_MIN
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.conventions.unix_sockets import socket_server_name
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
