@@ -46,6 +46,12 @@ class LoginTests(ChannelCase):
         self.response_of(self.call())
         self.assertEqual((1, [b"t.1"] * 6), (self.logins, self.tokens))
 
+    def test_call_whose_login_times_out_does_not_report_an_unknown_outcome(self) -> None:
+        self.handlers[AUTHENTICATE] = never_respond
+        error = self.error_of(self.call(), UnsentError, CALL_SECONDS + 1)
+        self.assertIn("did not respond", str(error))
+        self.assertNotIn("outcome", str(error))
+
     def test_stale_token_causes_a_limited_number_of_new_logins(self) -> None:
         for rejection in (InvalidAuthTokenError(), AuthOldRevisionError(), UserEmptyError()):
             self.handlers.pop(PUT_PATH, None)

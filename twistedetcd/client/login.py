@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.client.retry import UnsentError, is_transient_error
+from twistedetcd.client.retry import UNKNOWN_OUTCOME_SUFFIX, UnsentError, is_transient_error
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import AuthNotEnabledError, EtcdError, LoginOverloadError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
@@ -77,7 +77,8 @@ class PasswordAuthenticator:
         if isinstance(error, EtcdError) and is_transient_error(error):
             # The RPCs waiting for the token were never sent, so they are safe to retry.
             error_class = LoginOverloadError if isinstance(error, TooManyRequestsError) else UnsentError
-            raise error_class(f"cannot log in as {self._authenticate_request.name}: {error}") from error
+            cause = str(error).removesuffix(UNKNOWN_OUTCOME_SUFFIX)
+            raise error_class(f"cannot log in as {self._authenticate_request.name}: {cause}") from error
         failure.raiseException()
 
     def _notify_token_waiters(self, result: Any) -> None:

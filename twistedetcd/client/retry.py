@@ -28,6 +28,9 @@ from twistedetcd.errors import UnansweredError as UnansweredError
 from twistedetcd.errors import UnsentError as UnsentError
 from twistedetcd.pb.rpcs import RPCS
 
+UNKNOWN_OUTCOME_SUFFIX = "; the outcome of the request is not known"
+"""Ends the message of a connection's `UnansweredError`."""
+
 
 class RetryAction(Enum):
     """The action to take after an RPC fails."""
