@@ -69,7 +69,8 @@ class BurstTests(ServiceCase):
         etcd.startService()
         await etcd.ready
         handshake_share = etcd.client_ports[0].factory.handshake_share
-        for share in (etcd.member.read_share, etcd.member.apply_loop.turn_share, handshake_share):
+        member = etcd.member
+        for share in (member.input_share, member.read_share, member.apply_loop.turn_share, handshake_share):
             share.spend(SHARE_SECONDS)
             self.assertFalse(share.must_wait())
 
@@ -80,6 +81,7 @@ class BurstTests(ServiceCase):
         await etcd.ready
         etcd.member.read_share.spend(SHARE_SECONDS)
         self.assertTrue(etcd.member.read_share.must_wait())
+        self.assertTrue(etcd.client_ports[0].factory.input_share.on_busy_read(SHARE_SECONDS))
 
 
 class ClosedClientTests(ServiceCase):

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IProtocolFactory, IPushProducer, ISSLTransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -14,6 +15,7 @@ from zope.interface import implementer
 from twistedetcd.protocols.grpc import web
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, PingStrikes
+from twistedetcd.protocols.input_share import BUSY_READ_CALLS_MIN
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
@@ -35,7 +37,8 @@ class GRPCProtocol(Protocol):
     A client's HTTP/2 connection.
 
     It queues output while the transport is full, and pauses reading while too much output or too many calls
-    are pending.  It writes directly to an idle TCP socket, saving a reactor iteration and three system calls.
+    are pending, or the input share is spent.  It writes directly to an idle TCP socket, saving a reactor
+    iteration and three system calls.
     """
 
     _log = Logger()
@@ -67,6 +70,8 @@ class GRPCProtocol(Protocol):
         self._queued_output_chunks: list[bytes | memoryview] = []
         self._queued_output_bytes = 0
         self._is_reading_enabled = True
+        self._input_turn: Deferred[None] | None = None
+        """Set while reading is paused for the port's input share."""
         self._is_closing = False
         # Whether postponed reads are scheduled for the next reactor iteration.
         self._has_scheduled_postponed_reads = False
@@ -111,9 +116,26 @@ class GRPCProtocol(Protocol):
         else:
             if self.grpc.pending_unary_call_count > CALLS_IN_FLIGHT_MAX:
                 self._pause_reading()
+            if calls >= BUSY_READ_CALLS_MIN:
+                self._on_busy_read(self._clock.seconds() - now)
         self._turn_scheduler.received(self, calls)
 
+    def _on_busy_read(self, seconds: float) -> None:
+        share = self._port_factory.input_share
+        # TLS delivers the rest of a socket's read even after a pause.
+        if share is not None and share.on_busy_read(seconds) and self._input_turn is None:
+            self._pause_reading()
+            self._input_turn = share.wait(self, seconds)
+            self._input_turn.addCallbacks(self._on_input_turn, lambda failure: failure.trap(CancelledError))
+
+    def _on_input_turn(self, _: None) -> None:
+        self._input_turn = None
+        self._resume_reading()
+
     def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._input_turn is not None:
+            self._input_turn.cancel()
+            self._input_turn = None  # Its canceller refers to this object.
         self._port_factory.connection_lost(self)
         self._turn_scheduler.forget(self)
         self._selected_write_method = _discard_output
@@ -281,6 +303,7 @@ class GRPCProtocol(Protocol):
         if (
             self._queued_output_bytes <= QUEUED_OUTPUT_BYTES_MAX
             and not self._is_closing
+            and self._input_turn is None
             and self.grpc.pending_unary_call_count <= CALLS_IN_FLIGHT_MAX
         ):
             self._is_reading_enabled = True

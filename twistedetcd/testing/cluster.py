@@ -26,6 +26,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import parse_call_metadata
+from twistedetcd.api.overload import member_input_policy
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.connection import Connection
@@ -301,6 +302,7 @@ class _ClientPortListener(Factory):
                 terms=parse_call_metadata,
                 counters=CallCounters(traffic_of=process.assembly.client_traffic.traffic_of),
                 keepalive=KeepalivePolicy(ping_min_seconds=ping_min_seconds),
+                input_policy=member_input_policy(process.assembly.member),
             )
             process.clock.soon(self._client_port_factory.doStart)
         assert self._client_port_factory is not None, "the factory is created for each new process"

@@ -1,0 +1,19 @@
+"""How a port takes in requests when its clients send more than it can serve."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from twistedetcd.util.turn_share import TurnShare
+
+
+@dataclass(frozen=True)
+class InputPolicy:
+    """
+    A port's protection against overload.  By default it has none, and serves whatever has arrived at once.
+
+    Attributes:
+        share: The time that busy connections may take in a turn; see `twistedetcd.protocols.input_share`.
+    """
+
+    share: TurnShare | None = None
