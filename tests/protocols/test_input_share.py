@@ -1,5 +1,6 @@
 """Busy connections share the time of a turn."""
 
+from tests.protocols.client import reset
 from tests.protocols.portcase import ECHO, Case
 from twistedetcd.protocols.grpc.server import Method
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
@@ -87,6 +88,12 @@ class InputShareTests(Case):
         self.turns.begin_turn()
         self.assertEqual([], self.paused())
         self.assertFalse(self.share.has_waiting_jobs)
+
+    def test_skipped_calls_make_a_connection_busy(self):
+        self.listen(InputPolicy(share=self.share, may_skip=lambda path, message: True))
+        self.start_clients(8, 0)
+        self.clients[1].dataReceived(b"".join(self.call(stream) + reset(stream) for stream in (1, 3, 5, 7)))
+        self.assertEqual([0, 1], self.paused())
 
     def test_closed_connection_leaves_the_rotation(self):
         self.start_clients(8)

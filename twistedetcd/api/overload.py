@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from google.protobuf.message import DecodeError
+
+from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.input_policy import InputPolicy
 from twistedetcd.server.member import EtcdServer
 
@@ -10,4 +13,28 @@ def member_input_policy(member: EtcdServer) -> InputPolicy:
     """Return the policy of a member's client port."""
     return InputPolicy(
         share=member.input_share,
+        may_skip=may_skip_cancelled_call,
+    )
+
+
+def may_skip_cancelled_call(path: bytes, message: bytes) -> bool:
+    """
+    Return whether a call need not start if its client has already cancelled it.
+
+    Revocations, compactions and deletions free something even if their caller has gone.  That includes
+    transactions that delete, with which clients release locks and resign from elections.
+    """
+    if path != b"/etcdserverpb.KV/Txn":
+        return path in (b"/etcdserverpb.KV/Range", b"/etcdserverpb.KV/Put")
+    try:
+        return not _can_delete(TxnRequest.FromString(message))
+    except DecodeError:
+        return False  # The handler reports the error.
+
+
+def _can_delete(request: TxnRequest) -> bool:
+    return any(
+        operation.HasField("request_delete_range")
+        or (operation.HasField("request_txn") and _can_delete(operation.request_txn))
+        for operation in (*request.success, *request.failure)
     )

@@ -61,6 +61,7 @@ class GRPCProtocol(Protocol):
             self._ping_strikes,
             factory.counters,
             factory.buffers,
+            factory.input_policy,
         )
         self._keepalive_tracker = ConnectionLifetime(
             factory.keepalive, self._clock.seconds(), factory.connections_made
@@ -116,7 +117,7 @@ class GRPCProtocol(Protocol):
         else:
             if self.grpc.pending_unary_call_count > CALLS_IN_FLIGHT_MAX:
                 self._pause_reading()
-            if calls >= BUSY_READ_CALLS_MIN:
+            if calls + self.grpc.skipped_call_count >= BUSY_READ_CALLS_MIN:
                 self._on_busy_read(self._clock.seconds() - now)
         self._turn_scheduler.received(self, calls)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from twistedetcd.util.turn_share import TurnShare
@@ -14,6 +15,9 @@ class InputPolicy:
 
     Attributes:
         share: The time that busy connections may take in a turn; see `twistedetcd.protocols.input_share`.
+        may_skip: Returns whether a unary call that its client has already cancelled need not start, given
+            the method's path and the request message.
     """
 
     share: TurnShare | None = None
+    may_skip: Callable[[bytes, bytes], bool] | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from pathlib import Path
 from threading import Thread
@@ -21,9 +22,10 @@ from tests.interop.monitoring.alerting import (
 )
 from tests.interop.proxy import BULK_BYTES_MIN, Proxy
 from tests.interop.servers import CALL_SECONDS_MAX, wait_until
+from tests.protocols import client as wire
 from tests.tiers import if_long
 from twistedetcd.errors import TooManyRequestsError
-from twistedetcd.pb.rpc_pb2 import WatchRequest
+from twistedetcd.pb.rpc_pb2 import PutRequest, RangeResponse, WatchRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.pb.services import METHODS
 
@@ -76,6 +78,25 @@ class OutageAlertTests(ClusterCase):
             put = self.begin("KV/Put", SHORT_TIMEOUT_SECONDS, key=b"k", value=bytes(4 * BULK_BYTES_MIN))
             self.assertEqual(StatusCode.DEADLINE_EXCEEDED, put.code())
         self.assertEqual({CALLS_FAILING}, self.alerts(before, self.scrape_all()))
+
+    def test_calls_fail_in_a_flood_whose_calls_are_skipped(self) -> None:
+        self.start(["m1"])
+        before = self.scrape_all()
+        fields = wire.request(PATH_BY_NAME["KV/Put"].encode())
+        put = wire.message(PutRequest(key=b"k").SerializeToString())
+        calls = [
+            wire.headers(one, fields) + wire.data(one, put) + wire.reset(one) for one in range(1, 200, 2)
+        ]
+
+        def read_key():
+            return RangeResponse.FromString(self.begin("KV/Range", key=b"k").result()).kvs
+
+        host, port = self.leader.endpoint.rsplit(":", 1)
+        with socket.create_connection((host, int(port))) as connection:
+            connection.sendall(wire.START + b"".join(calls))
+            wait_until(read_key, "the last put")
+        self.assertLess(read_key()[0].version, len(calls) / 10)
+        self.assertEqual({CALLS_FAILING}, self.alerts(before, self.scrape_all()) - {CORE_SATURATED})
 
     def test_calls_fail_in_a_storm_of_logins(self) -> None:
         self.start(["m1"], ["--bcrypt-cost=12"])

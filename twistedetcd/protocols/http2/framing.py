@@ -179,6 +179,7 @@ class Stream:
         is_remote_closed: Whether the request is complete.
         has_sent_headers: Whether this side has sent headers.
         queue: Data blocked by flow control, or ``None``.
+        reset_after_id: The connection's highest stream ID when the peer reset this stream; 0 until then.
     """
 
     # Class-level defaults make construction cheap; most streams never change them.
@@ -189,6 +190,7 @@ class Stream:
     initial_receive_window = receive_window = REQUEST_WINDOW_BYTES
     consumed_since_window_update = 0
     queue: SendQueue | None = None
+    reset_after_id = 0
 
     def __init__(
         self,

@@ -114,6 +114,10 @@ class ServerConnection(BaseConnection):
         """Return what a client that obeys `announce_window` may still send. It can be negative."""
         return stream.receive_window - REQUEST_WINDOW_BYTES + self.announced_window_bytes
 
+    def has_moved_on_from(self, stream: Stream) -> bool:
+        """Return whether the client has reset a stream, and has opened another since."""
+        return 0 < stream.reset_after_id < self._highest_stream_id
+
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
         events += [(_STREAM_RESET_EVENT, stream, fault.code) for stream in self.streams.values()]
         self.terminate(fault)
