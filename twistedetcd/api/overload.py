@@ -5,6 +5,7 @@ from __future__ import annotations
 from google.protobuf.message import DecodeError
 
 from twistedetcd.pb.rpc_pb2 import TxnRequest
+from twistedetcd.protocols.http2.receive_window import SMALL_WINDOW_BYTES
 from twistedetcd.protocols.input_policy import InputPolicy
 from twistedetcd.server.member import EtcdServer
 
@@ -14,6 +15,7 @@ def member_input_policy(member: EtcdServer) -> InputPolicy:
     return InputPolicy(
         share=member.input_share,
         may_skip=may_skip_cancelled_call,
+        window_bytes_min=SMALL_WINDOW_BYTES,
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from twistedetcd.protocols.http2.framing import CONNECTION_RECEIVE_WINDOW
 from twistedetcd.util.turn_share import TurnShare
 
 
@@ -17,7 +18,9 @@ class InputPolicy:
         share: The time that busy connections may take in a turn; see `twistedetcd.protocols.input_share`.
         may_skip: Returns whether a unary call that its client has already cancelled need not start, given
             the method's path and the request message.
+        window_bytes_min: The smallest connection window; see `twistedetcd.protocols.http2.receive_window`.
     """
 
     share: TurnShare | None = None
     may_skip: Callable[[bytes, bytes], bool] | None = None
+    window_bytes_min: int = CONNECTION_RECEIVE_WINDOW

@@ -12,9 +12,7 @@ from twistedetcd.protocols.http2.control import BaseConnection
 from twistedetcd.protocols.http2.floods import EMPTY_DATA_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
     CACHED_HEADER_BLOCKS_MAX,
-    CONNECTION_RECEIVE_WINDOW,
     DATA,
-    DEFAULT_WINDOW_BYTES,
     END_STREAM,
     FRAME_BYTES_MAX,
     PADDED,
@@ -25,7 +23,6 @@ from twistedetcd.protocols.http2.framing import (
     STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_MAX,
-    WINDOW_UPDATE,
     ConnectionFaultError,
     ErrorCode,
     Event,
@@ -87,8 +84,8 @@ class ClientConnection(BaseConnection):
         self._header_fields_by_block: dict[bytes, HeaderFields] = {}
         # Turn off ENABLE_PUSH, and set INITIAL_WINDOW_SIZE.
         settings = SETTINGS_ENTRY_STRUCT.pack(2, 0) + SETTINGS_ENTRY_STRUCT.pack(4, STREAM_RECEIVE_WINDOW)
-        increment = (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
-        self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, increment)]
+        self.out += [PREFACE, frame(SETTINGS, 0, 0, settings)]
+        self._refill_window()  # A member responds with a window as large, which keeps our writes in order.
 
     @property
     def ready(self) -> bool:

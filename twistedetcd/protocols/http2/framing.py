@@ -20,7 +20,7 @@ The initial receive window of each stream of a server.
 A larger request takes one more round trip.  But every call can send this much unasked, so with 1 MiB, a
 thousand connections with one call each would exceed the port's ceiling before any could be slowed down.
 """
-CONNECTION_RECEIVE_WINDOW = 1 << 24  # receive window of the connection
+CONNECTION_RECEIVE_WINDOW = 1 << 24  # largest receive window of a connection
 HEADER_LIST_BYTES_MAX = 65536
 HEADER_BLOCK_BYTES_MAX = 65536  # encoded, over all CONTINUATION frames
 CONTINUATIONS_MAX = 16

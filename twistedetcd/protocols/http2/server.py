@@ -15,7 +15,6 @@ from twistedetcd.protocols.http2.floods import EMPTY_DATA_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
     CONNECTION_RECEIVE_WINDOW,
     DATA,
-    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -28,7 +27,6 @@ from twistedetcd.protocols.http2.framing import (
     SETTINGS,
     SETTINGS_ENTRY_STRUCT,
     STREAMS_MAX,
-    WINDOW_UPDATE,
     ConnectionFaultError,
     ErrorCode,
     Event,
@@ -67,6 +65,7 @@ class ServerConnection(BaseConnection):
         interpret_varying: Converts that header's value to the stream's ``per_call_header_value``.
         pings: Enforces the client's ping rate; ``None`` for no limit.
         on_stream_refused: Called for each stream that is refused at a limit.
+        window_bytes_min: The initial and smallest receive window of the connection.
     """
 
     def __init__(
@@ -78,9 +77,12 @@ class ServerConnection(BaseConnection):
         interpret_varying: PerCallHeaderParser | None = None,
         pings: PingStrikes | None = None,
         on_stream_refused: Callable[[], object] = lambda: None,
+        window_bytes_min: int = CONNECTION_RECEIVE_WINDOW,
     ) -> None:
         super().__init__(
-            STREAMS_MAX if max_concurrent_streams is None else min(STREAMS_MAX, max_concurrent_streams), pings
+            STREAMS_MAX if max_concurrent_streams is None else min(STREAMS_MAX, max_concurrent_streams),
+            pings,
+            window_bytes_min,
         )
         self._stream_class = stream_class
         self._on_stream_refused = on_stream_refused
@@ -94,9 +96,7 @@ class ServerConnection(BaseConnection):
         self.out.append(
             frame(SETTINGS, 0, 0, b"".join(SETTINGS_ENTRY_STRUCT.pack(*setting) for setting in settings))
         )
-        self.out.append(
-            frame(WINDOW_UPDATE, 0, 0, (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big"))
-        )
+        self._refill_window()
 
     def announce_window(self, window_bytes: int) -> None:
         """
@@ -113,6 +113,21 @@ class ServerConnection(BaseConnection):
     def usable_window_bytes(self, stream: Stream) -> int:
         """Return what a client that obeys `announce_window` may still send. It can be negative."""
         return stream.receive_window - REQUEST_WINDOW_BYTES + self.announced_window_bytes
+
+    def open_receive_window(self, stream: Stream, length: int) -> None:
+        """Let the client send ``length`` more bytes on a stream, also within the connection's window."""
+        super().open_receive_window(stream, length)
+        if stream.receive_window > self._open_window_bytes and stream.id in self.streams:
+            self._receive_window.on_large_request(self._last_received_at, stream.receive_window)
+            self._refill_window()
+
+    def _on_window_update(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        super()._on_window_update(flags, stream_id, payload, events)
+        # Every release of our client opens its own window this far before its first request.  If our window
+        # blocked that client, it would send its waiting writes in rotation, and so out of order.
+        if not self._highest_stream_id and self.send_window >= CONNECTION_RECEIVE_WINDOW:
+            self._receive_window.keep_largest()
+            self._refill_window()
 
     def has_moved_on_from(self, stream: Stream) -> bool:
         """Return whether the client has reset a stream, and has opened another since."""
@@ -237,7 +252,7 @@ class ServerConnection(BaseConnection):
         if at and self._partial_header_block is None:
             self._input_incomplete_since = None
         self._input_buffer = data[at:]
-        if self._has_send_window_grown or self._bytes_since_window_update > CONNECTION_RECEIVE_WINDOW // 2:
+        if self._has_send_window_grown or self._bytes_since_window_update > self._refilled_window_bytes // 2:
             self._resume_streams_and_refill_window(events)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
