@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from http.client import HTTPConnection
+from math import inf
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -28,6 +29,7 @@ from typing import NamedTuple
 from benchmarks.client import messages
 from benchmarks.client.blocking import Client
 from benchmarks.client.codec import CallError
+from benchmarks.client.flood import Flood
 from benchmarks.client.messages import FIRST_KEY, PUT, RANGE, RANGE_END, STATUS, TXN
 from benchmarks.client.watchers import MARKER, WATCH, Watchers
 from benchmarks.harness.certificate import make_certificate
@@ -57,6 +59,11 @@ AUTH = b"/etcdserverpb.Auth/"
 LOGIN_TIMEOUT_SECONDS = 1
 STORM_SECONDS = 10
 STORM_WARM_UP_SECONDS = 3  # not counted, because the first logins find the queue empty
+CAPACITY_CALLS = 1000  # in flight while the capacity is measured
+CAPACITY_SECONDS = 2
+FLOOD_FACTOR = 3
+RECOVERY_SECONDS_MAX = 30
+RECOVERED_FRACTION = 0.9
 
 Action = Callable[[], float | None]
 """What a crowd does. It returns the figure that its `Case` names, if any."""
@@ -195,6 +202,20 @@ def _prepare_logins(server: Server, cleanup: ExitStack, logins_per_second: int) 
     return measure_login_rate
 
 
+def _prepare_flood(server: Server, cleanup: ExitStack, connection_count: int) -> Action:
+    flood = cleanup.enter_context(closing(Flood(server.port, connection_count)))
+    capacity = flood.keep_in_flight(CAPACITY_CALLS, CAPACITY_SECONDS)
+
+    def measure_recovery() -> float:
+        flood.offer(FLOOD_FACTOR * capacity, STORM_SECONDS)
+        for seconds in range(RECOVERY_SECONDS_MAX):
+            if flood.offer(capacity / 2, 1) >= RECOVERED_FRACTION * capacity / 2:
+                return seconds
+        return inf
+
+    return measure_recovery
+
+
 class Case(NamedTuple):
     """A crowd. ``prepare`` sets it up, and returns what it then does at once."""
 
@@ -205,6 +226,12 @@ class Case(NamedTuple):
     figure_title: str = ""
 
 
+_FLOOD = Case(
+    8,
+    f"connections send {FLOOD_FACTOR} times the capacity in writes for {STORM_SECONDS} s",
+    _prepare_flood,
+    figure_title=f"Until half the capacity is served again, s (inf: over {RECOVERY_SECONDS_MAX})",
+)
 CASES = {
     "list": Case(3000, f"clients list {LISTED_KEYS:,} keys", _prepare_lists),
     "keys": Case(1000, "clients list them, keys only", partial(_prepare_lists, keys_only=True)),
@@ -224,6 +251,8 @@ CASES = {
         _prepare_logins,
         figure_title=f"Logins per second that succeed within {LOGIN_TIMEOUT_SECONDS} s",
     ),
+    "flood8": _FLOOD,
+    "flood200": _FLOOD._replace(size=200),
 }
 
 
@@ -233,7 +262,7 @@ class Outcome(NamedTuple):
     longest_put_seconds: float
     crowd_seconds: float
     was_disturbed: bool
-    """Whether there was an election, or a call other than a login failed."""
+    """Whether there was an election, or a call failed that was not part of a flood of logins or writes."""
     figure: float | None
 
 

@@ -83,10 +83,14 @@ class ResponseParser:
     A parser for the HTTP/2 frames that a gRPC server sends on one connection.
 
     It tracks only the connection-level window, so each request must fit a stream's initial window.
+
+    Args:
+        receive_window_bytes: The connection's window for responses.
     """
 
-    def __init__(self) -> None:
-        window = (WINDOW_MAX - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
+    def __init__(self, receive_window_bytes: int = WINDOW_MAX) -> None:
+        self._receive_window_bytes = receive_window_bytes
+        window = (receive_window_bytes - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
         # Set INITIAL_WINDOW_SIZE, and turn off ENABLE_PUSH.
         settings = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(2, 0)
         self.out: list[bytes] = [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, window)]
@@ -143,7 +147,7 @@ class ResponseParser:
             else:
                 self._control(kind, flags, stream_id, data[start:stop])
         self._remainder = data[at:]
-        if self._received > WINDOW_MAX // 4:
+        if self._received > self._receive_window_bytes // 4:
             self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
             self._received = 0
         return responses

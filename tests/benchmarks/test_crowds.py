@@ -10,7 +10,10 @@ from tests.tiers import if_long
 @if_long
 class CrowdTests(SynchronousTestCase):
     def test_small_crowd_of_each_kind_disturbs_nothing(self):
+        self.patch(crowds, "FLOOD_FACTOR", 0.1)
         for name, case in crowds.CASES.items():
             outcome = crowds.measure(our_program(""), case._replace(size=5))
             self.assertFalse(outcome.was_disturbed, name)
-            self.assertEqual(bool(case.figure_title), bool(outcome.figure), name)
+            if case.figure_title and not name.startswith("flood"):  # A recovery may take no time.
+                self.assertGreater(outcome.figure, 0, name)
+            self.assertEqual(bool(case.figure_title), outcome.figure is not None, name)
