@@ -11,16 +11,20 @@ from unittest import mock
 
 from twisted.application.service import IService
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred, DeferredQueue, inlineCallbacks
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 from twisted.web.client import Agent, readBody
 
 from tests.manual import DOCS, programs
-from tests.service.support import config_of
+from tests.service.support import ServiceCase, config_of
 from tests.tiers import extended
 from twistedetcd import EtcdService
+from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.client.channel import connect
-from twistedetcd.errors import StoppedError
+from twistedetcd.errors import BackendError, MemberError, MemberRemovedError, StoppedError
+from twistedetcd.startup.clientports import ClientPorts
+from twistedetcd.startup.open_member import MemberOpener
 from twistedetcd.testing.cluster import SimulatedCluster
 
 
@@ -82,7 +86,7 @@ class EmbeddingTests(TestCase):
     def test_child_service_of_the_member_can_write_while_it_stops(self) -> Any:
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())
-        program, _, child_service = programs("embedding.md")
+        program, *_, child_service = programs("embedding.md")
         with mock.patch("twistedetcd.Config.from_options", return_value=config):
             exec(compile(program + child_service, "visits.tac", "exec"), names)
         application = IService(names["application"])
@@ -97,7 +101,7 @@ class EmbeddingTests(TestCase):
         self.assertEqual([b"stopped"], [one.value for one in response.kvs])
 
     async def test_on_fatal_of_the_example_ends_the_process(self) -> None:
-        program, with_on_fatal, _ = programs("embedding.md")
+        program, with_on_fatal, *_ = programs("embedding.md")
         names: dict[str, Any] = {}
         with mock.patch("twistedetcd.Config.from_options", return_value=config_of(self.mktemp())):
             exec(compile(program + with_on_fatal, "visits.tac", "exec"), names)
@@ -110,6 +114,60 @@ class EmbeddingTests(TestCase):
         with mock.patch("os.pwrite", side_effect=OSError(28, "No space left on device")):
             await self.assertFailure(etcd.client.put("key", ""), StoppedError)
         self.assertEqual(signal.SIGTERM, await signalled)
+
+
+class RestartTests(ServiceCase):
+    """The example that restarts a failed member.  The test decides when each of its pauses ends."""
+
+    async def start_application(self) -> None:
+        program, _, example, _ = programs("embedding.md")
+        names: dict[str, Any] = {"__name__": "visits"}
+        with mock.patch("twistedetcd.Config.from_options", return_value=config_of(self.directory)):
+            exec(re.sub(r"(?m)^etcd = .*", lambda _: example, program), names)
+        self.attempts: DeferredQueue[Any] = DeferredQueue()
+        names["reactor"] = mock.Mock(callLater=lambda seconds, attempt: self.attempts.put(attempt))
+        self.etcd = names["etcd"]
+        self.services.append(self.etcd)
+        self.application = IService(names["application"])
+        self.application.startService()
+        await self.etcd.ready
+
+    def fail_member(self) -> None:
+        self.etcd.member.failed(Failure(MemberError("the disk is full")))
+
+    async def end_pause(self) -> None:
+        attempt = await self.attempts.get()
+        attempt()
+
+    async def test_member_returns_although_its_stop_and_several_starts_have_failed(self) -> None:
+        await self.start_application()
+        with mock.patch.object(LMDBBackend, "write", side_effect=BackendError("the disk is full")):
+            await self.etcd.client.put("key", "value")
+            self.fail_member()
+            for error in (OSError(28, "No space left on device"), RuntimeError("a plugin has failed")):
+                with mock.patch.object(MemberOpener, "open", side_effect=error):
+                    await self.end_pause()
+        with mock.patch.object(ClientPorts, "listen", side_effect=MemberError("the port is taken")):
+            await self.end_pause()
+            await self.assertFailure(self.etcd.ready, MemberError)
+        await self.end_pause()
+        await self.etcd.ready
+        self.assertEqual(1, (await self.etcd.client.range("key")).count)
+        self.assertEqual([], self.attempts.pending)
+
+    async def test_member_stays_down_once_the_application_stops(self) -> None:
+        await self.start_application()
+        self.fail_member()
+        await self.application.stopService()
+        await self.end_pause()
+        self.assertFalse(self.etcd.running)
+
+    async def test_attempts_end_when_the_member_has_been_removed(self) -> None:
+        await self.start_application()
+        self.fail_member()
+        with mock.patch.object(MemberOpener, "open", side_effect=MemberRemovedError()):
+            await self.end_pause()
+        self.assertEqual([], self.attempts.pending)
 
 
 ASYNCIO_HOST = """
