@@ -44,12 +44,14 @@ from twistedetcd.config.root_password import with_root_password
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding
 from twistedetcd.sockets.listening import check_addresses_available
-from twistedetcd.sockets.resolver import run_in_daemon_thread
+from twistedetcd.util.daemon_thread import run_in_daemon_thread
 from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logfiles import LogFile, parse_rotation_settings
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.secret_keys import hide_secret_keys
+from twistedetcd.util.thread_retry import start_or_retry
+from twistedetcd.util.timer import Timer
 from twistedetcd.util.twisted_private import exit_signal, get_log_observers
 
 if TYPE_CHECKING:
@@ -224,7 +226,7 @@ class StandaloneProcess(MultiService):
         self._log_buffers.append(output.buffer)
         return output
 
-    def _start_buffering_log_outputs(self) -> None:
+    def _start_buffering_log_outputs(self, clock: Any) -> None:
         """Keep log destinations from blocking the reactor, including those that twistd has set up."""
         if self._is_run_by_twist or isinstance(self._twistd_options, TwistedOptions):
             for other in get_log_observers(globalLogPublisher):
@@ -233,8 +235,12 @@ class StandaloneProcess(MultiService):
                     self._log_buffers.append(buffered.buffer)
                     globalLogPublisher.removeObserver(other)
                     globalLogPublisher.addObserver(buffered)
+        start_or_retry(Timer(clock), self._start_log_threads)
+
+    def _start_log_threads(self) -> None:
         while self._log_buffers:
-            self._log_buffers.pop().start()
+            self._log_buffers[-1].start()
+            self._log_buffers.pop()
 
     def setServiceParent(self, parent: Any) -> None:
         super().setServiceParent(parent)
@@ -246,13 +252,13 @@ class StandaloneProcess(MultiService):
         from twisted.internet import reactor
 
         clock: Any = reactor
+        use_monotonic_clock()  # before any timer is set
         if self._is_run_by_twist:  # It opens its log only after it has started the service.
-            clock.callWhenRunning(self._start_buffering_log_outputs)
+            clock.callWhenRunning(self._start_buffering_log_outputs, clock)
         else:
-            self._start_buffering_log_outputs()
+            self._start_buffering_log_outputs(clock)
         yielding.is_standalone_process = True
         tune_allocator()
-        use_monotonic_clock()
         tune_pypy_jit()
         make_reactor_stop_idempotent()
         dump_threads_on_sigquit()
@@ -468,7 +474,12 @@ def _open_twistd_log(path: str) -> Any:
         return sys.stdout
     running: Any = reactor
     file = TwistdLogFile.fromFullPath(path)
-    signal.signal(signal.SIGUSR1, lambda *_: running.callFromThread(run_in_daemon_thread, file.rotate))
+
+    def rotate() -> None:
+        rotating = run_in_daemon_thread(running, file.rotate)
+        rotating.addErrback(lambda failure: _log.failure("failed to rotate the log", failure))
+
+    signal.signal(signal.SIGUSR1, lambda *_: running.callFromThread(rotate))
     return file
 
 

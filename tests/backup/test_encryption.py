@@ -15,8 +15,10 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.keys import generate_key, join_keys
+from tests.threads import refuse_threads
 from tests.tiers import extended
 from twistedetcd.backup import targets
+from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.encryption.streaming import SLICE_BYTES
 from twistedetcd.backup.targets import CHUNK_BYTES, DirectoryTarget, RetryingTarget, load_keys
 from twistedetcd.config import parse
@@ -211,3 +213,14 @@ class LayerTests(SynchronousTestCase):
             [sys.executable, "-c", program, self.key.path], capture_output=True, check=False
         )
         self.assertEqual((0, b""), (done.returncode, done.stderr))
+
+
+@extended
+class RefusedThreadTests(SynchronousTestCase):
+    def test_file_does_not_count_as_damaged_if_its_decryption_gets_no_thread(self):
+        target = load_keys(str(generate_key(self).path)).wrap(DirectoryTarget(Path(self.mktemp())))
+        target.write("timeline/file.db", BytesIO(CONTENT))
+        refuse_threads(self)
+        chunks = Timeline(target, "timeline/", [])._read_file("file.db")
+        error = self.assertRaises(OSError, all, chunks)
+        self.assertNotIsInstance(error, BackupError)

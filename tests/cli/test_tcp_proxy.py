@@ -17,6 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 from tests.certificates import Authority
 from tests.interop.servers import free_ports
 from tests.sockets.test_discovery import Zone, service
+from tests.threads import refuse_threads
 from twistedetcd.cli.tcp_proxy import GatewayService, LoadBalancer, parse_gateway_flags
 from twistedetcd.errors import UsageError
 from twistedetcd.sockets.discovery import SRVEndpoint
@@ -154,6 +155,19 @@ class GatewayCase(TestCase):
 
 class ForwardingTests(GatewayCase):
     """Bytes are forwarded in both directions."""
+
+    async def test_gateway_needs_no_thread_to_dial_an_ip_address(self) -> None:
+        [listen] = free_ports(1)
+        gateway = self.start(f"--endpoints=127.0.0.1:{self.listen()}", f"--listen-addr=127.0.0.1:{listen}")
+        await gateway.startup_task
+        refuse_threads(self)
+        self.patch(reactor, "_nameResolver", None)  # Its pool may have an idle thread.
+        endpoint = gateway._make_member_endpoint(gateway._config.members[0])
+        connection = await endpoint.connect(Factory.forProtocol(Protocol))
+        closed: Deferred[None] = Deferred()
+        connection.connectionLost = lambda reason: closed.callback(None)
+        connection.transport.loseWriteConnection()
+        await closed
 
     @inlineCallbacks
     def test_gateway_skips_unreachable_member_and_forwards_data_and_close(self) -> Any:

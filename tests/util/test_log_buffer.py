@@ -9,6 +9,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.threads import refuse_threads
 from twistedetcd.api.interceptors import audit
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput
@@ -180,3 +181,13 @@ class DestinationTests(SynchronousTestCase):
         self.assertGreater(dropped, 0)
         self.assertEqual(300, dropped + sum("user" in record for record in records))
         self.assertEqual(dropped, sum(event.get("dropped", 0) for event in events))
+
+
+class RefusedThreadTests(SynchronousTestCase):
+    def test_buffer_that_got_no_thread_still_writes_directly(self):
+        written = []
+        buffer = LogBuffer("test", written.extend)
+        refuse_threads(self)
+        self.assertRaises(RuntimeError, buffer.start)
+        buffer.put("the cause", 1)
+        self.assertEqual(["the cause"], written)

@@ -24,7 +24,13 @@ class BackgroundSync:
 
     def after_write(self) -> None:
         """Begin a sync, and wait if too many are unfinished."""
-        self._running.append(self._thread.submit(self._sync))
+        try:
+            self._running.append(self._thread.submit(self._sync))
+        except RuntimeError:
+            # The system has refused the thread, but the executor has queued the sync.  A later thread would
+            # run that sync and lose its error.  So close the executor, which sends all later syncs here too.
+            self.close()
+            self._sync()
         if len(self._running) > UNSYNCED_WRITES_MAX:
             self._running.popleft().result()
 

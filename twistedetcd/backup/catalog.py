@@ -31,6 +31,7 @@ from twistedetcd.backup.segments import Segment, decode_segment
 from twistedetcd.backup.targets import Target, key_ids_of
 from twistedetcd.errors import BackupError, BackupKeyError
 from twistedetcd.raft.types import Entry
+from twistedetcd.util.thread_refusal import ThreadRefusedError
 
 
 class Timeline:
@@ -246,6 +247,8 @@ class Timeline:
         """Turn an `OSError` into a `BackupError` that names the file."""
         try:
             yield
+        except ThreadRefusedError:
+            raise  # The file is not at fault, so a restore must not fall back to an older one.
         except FileNotFoundError as error:
             raise BackupError(f"{self.directory}{name} is missing from the backup") from error
         except OSError as error:

@@ -27,6 +27,7 @@ from twistedetcd.errors import (
     UnsentError,
 )
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 
 ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
@@ -70,7 +71,13 @@ class ReactorThread:
         self._is_stopping = False
         self._cleanup_failure: Failure | None = None
         self._os_thread = threading.Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
-        self._os_thread.start()
+        try:
+            start_thread(self._os_thread)
+        except ThreadRefusedError:
+            # This closes the pipe.  A caller that retries could use up its descriptors before a collection.
+            self.reactor.removeReader(self.reactor.waker)
+            self.reactor.waker = None
+            raise
 
     @property
     def is_in_forked_child(self) -> bool:

@@ -11,8 +11,9 @@ from random import randrange
 from typing import Any, NamedTuple
 
 from twisted.application.service import Service
+from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.endpoints import HostnameEndpoint, TCP4ServerEndpoint, TCP6ServerEndpoint
+from twisted.internet.endpoints import TCP4ServerEndpoint, TCP6ServerEndpoint
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import (
     IHandshakeListener,
@@ -43,6 +44,7 @@ from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.sockets.discovery import SRVEndpoint, discover_client_endpoints, system_resolver
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
+from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint, ip_address_endpoint
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.secret_keys import has_secret_key
@@ -354,7 +356,10 @@ class GatewayService(Service):
         self._on_ready()
 
     def _make_member_endpoint(self, member: SRVEndpoint) -> IStreamClientEndpoint:
-        return HostnameEndpoint(self._reactor, member.host, member.port, DIAL_TIMEOUT_SECONDS)
+        reactor, host, port = self._reactor, member.host, member.port
+        if isIPAddress(host) or isIPv6Address(host):
+            return ip_address_endpoint(reactor, host, port, DIAL_TIMEOUT_SECONDS)
+        return ResolvingEndpoint(reactor, HostResolver(reactor), host, port, DIAL_TIMEOUT_SECONDS)
 
     async def _discover_members(self) -> list[SRVEndpoint]:
         """Return the members found in DNS SRV records, skipping any that fail verification."""

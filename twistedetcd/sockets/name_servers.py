@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from twisted.internet.defer import TimeoutError
-from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import CannotListenError, ConnectError, DNSLookupError
 from twisted.internet.protocol import Factory
 from twisted.names import dns
 from twisted.names.client import Resolver
 from twisted.names.error import DNSNameError
+
+from twistedetcd.sockets.resolver import ip_address_endpoint
 
 _RESPONSE_CODE_NAMES = {
     dns.EFORMAT: "FORMERR",
@@ -85,10 +86,9 @@ class NameServers:
         if not response.trunc:
             return response
         # `Resolver.queryTCP` would take 30 s to time out a connection attempt, and never disconnect.
-        endpoint_class = TCP6ClientEndpoint if ":" in host else TCP4ClientEndpoint
         factory = Factory.forProtocol(lambda: dns.DNSProtocol(resolver, self._reactor))
         factory.noisy = False
-        protocol: Any = await endpoint_class(self._reactor, host, port, seconds).connect(factory)
+        protocol: Any = await ip_address_endpoint(self._reactor, host, port, seconds).connect(factory)
         try:
             return await protocol.query([query], seconds)
         finally:

@@ -42,6 +42,19 @@ def run_in_daemon_thread(work: Callable[[], None]) -> None:
     Thread(target=work, name="twistedetcd names", daemon=True).start()
 
 
+def ip_address_endpoint(
+    reactor: Any, address: str, port: int, timeout_seconds: float, bind_address: tuple[str, int] | None = None
+) -> IStreamClientEndpoint:
+    """
+    Return a client endpoint for an IPv4 or IPv6 address, which needs no thread.
+
+    Twisted's IPv4 endpoint only calls ``connectTCP``, which accepts both.  Its IPv6 and hostname endpoints
+    use the reactor's thread pool, which may be full, and which fails to stop after a refused thread.
+    """
+    endpoint = TCP4ClientEndpoint(reactor, address, port, timeout_seconds, bind_address)
+    return CancellableEndpoint(reactor, endpoint)
+
+
 class HostResolver:
     """
     A hostname resolver.  Concurrent requests for the same name share one lookup.
@@ -153,11 +166,10 @@ class ResolvingEndpoint:
         async def connect_to_address(index: int, host: str) -> IProtocol:
             if index:
                 await deferLater(self._reactor, index * CONNECT_ATTEMPT_DELAY_SECONDS)
-            # This endpoint only calls connectTCP, which also accepts IPv6 addresses.
-            endpoint = TCP4ClientEndpoint(
+            endpoint = ip_address_endpoint(
                 self._reactor, host, self._port, self._connect_timeout_seconds, bind_address
             )
-            protocol: IProtocol = await CancellableEndpoint(self._reactor, endpoint).connect(factory)
+            protocol: IProtocol = await endpoint.connect(factory)
             return protocol
 
         # Twisted's HostnameEndpoint does the same, but installs the global reactor as a side effect.

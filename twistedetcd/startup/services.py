@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from queue import SimpleQueue
 from threading import Thread
 from typing import Any
@@ -13,6 +14,9 @@ from twisted.python.failure import Failure
 
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
+from twistedetcd.util.thread_refusal import start_thread
+from twistedetcd.util.thread_retry import start_or_retry
+from twistedetcd.util.timer import Timer
 
 
 class ThreadPoolService(Service):
@@ -21,6 +25,9 @@ class ThreadPoolService(Service):
 
     Clients wait for the handoff of every WAL fsync, so this uses a bare queue: Twisted's ``ThreadPool`` runs
     its bookkeeping in the worker, which then holds the GIL just when the reactor wakes up for the result.
+
+    The first thread starts with the pool, so that the member can commit and stop while the system refuses
+    threads.  The others start when jobs need them, and a job whose thread is refused stays in the queue.
     """
 
     def __init__(self, reactor: Any, name: str, threads: int = 1) -> None:
@@ -30,11 +37,13 @@ class ThreadPoolService(Service):
         self._job_queue: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._threads: list[Thread] = []
         self._threads_max = threads
+        self._retry_timer = Timer(reactor)
         self._job_end_waiters: list[Deferred[None]] = []
 
     def startService(self) -> None:
+        """Raise `OSError` if the system refuses the first thread."""
         super().startService()
-        self._start_threads_for_jobs()
+        self._start_threads(1)
 
     def stopService(self) -> Any:
         """Block until the queued jobs have run."""
@@ -43,6 +52,10 @@ class ThreadPoolService(Service):
 
     def join(self) -> None:
         """Block until the queued jobs have run.  A running pool starts new threads for later jobs."""
+        self._retry_timer.stop()
+        if not self._threads:  # The system may have refused all threads since the last join.
+            self._job_queue.put(None)
+            self._run_queued_jobs()
         for _ in self._threads:
             self._job_queue.put(None)
         while self._threads:
@@ -63,9 +76,16 @@ class ThreadPoolService(Service):
         return done
 
     def _start_threads_for_jobs(self) -> None:
-        while self.running and len(self._threads) < min(self.in_flight, self._threads_max):
+        needed = min(self.in_flight, self._threads_max)
+        if len(self._threads) < needed and self.running and not self._retry_timer.is_pending:
+            # The retries outlast these jobs, so that a long shortage logs one warning.
+            start_or_retry(self._retry_timer, partial(self._start_threads, needed))
+
+    def _start_threads(self, count_min: int) -> None:
+        """Start threads until each job has one, as far as the pool allows, and there are ``count_min``."""
+        while len(self._threads) < max(count_min, min(self.in_flight, self._threads_max)):
             thread = Thread(target=self._run_queued_jobs, name=f"twistedetcd {self.name}", daemon=True)
-            thread.start()
+            start_thread(thread)
             self._threads.append(thread)
 
     def _run_queued_jobs(self) -> None:

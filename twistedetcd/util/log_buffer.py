@@ -17,6 +17,7 @@ from typing import Any, Generic, TypeVar
 
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import start_thread
 
 BUFFER_BYTES_MAX = 4 * 1024 * 1024
 EXIT_FLUSH_SECONDS = 5.0
@@ -68,10 +69,11 @@ class LogBuffer(Generic[LineT]):
         self._exit_flush_deadline: float | None = None
 
     def start(self) -> None:
-        """Start the writer thread."""
+        """Start the writer thread.  If that raises `OSError`, lines are still written directly."""
         dropped_line_counts[self._destination_name] += 0
-        self._writer_thread = Thread(target=self._run_writer_thread, name="twistedetcd log", daemon=True)
-        self._writer_thread.start()
+        thread = Thread(target=self._run_writer_thread, name="twistedetcd log", daemon=True)
+        start_thread(thread)
+        self._writer_thread = thread
         _running_log_buffers.add(self)
 
     def put(self, line: LineT, size_bytes: int, wait_seconds: float = 0.0) -> None:

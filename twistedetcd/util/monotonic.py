@@ -22,6 +22,7 @@ from twisted.internet.base import ReactorBase
 
 from twistedetcd.util.call_heap import TimedCall, Timers
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import start_thread
 from twistedetcd.util.twisted_private import get_asyncio_loop
 
 WATCHDOG_INTERVAL_SECONDS = 0.1
@@ -182,7 +183,7 @@ def monotonic_reactor(
     # gevent replaces the class, and the original cannot be joined afterwards.
     watchdog = threading.Thread(target=run_watchdog, name="twistedetcd clock", daemon=True)
     if not sys.is_finalizing():  # the start would never return
-        watchdog.start()
+        start_thread(watchdog)
 
     def stop_watchdog() -> None:
         stopped.set()

@@ -13,6 +13,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.threads import refuse_threads
 from tests.unix_sockets import socket_path
 from twistedetcd.cli.daemon import start_progress
 from twistedetcd.cli.daemon.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
@@ -199,3 +200,22 @@ class WatchdogTests(NotifyCase):
             notifier.exempt_from_watchdog()
             self.assertLessEqual(set(threading.enumerate()), threads, variables)
             self.assertEqual(([], []), (manager.received(), self.clock.getDelayedCalls()), variables)
+
+
+class RefusedThreadTests(NotifyCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.systemd = self.manager()
+        self.sender = SystemdNotifier({"NOTIFY_SOCKET": self.systemd.path, "WATCHDOG_USEC": "2000000"}, PID)
+        self.sender.start(self.clock)
+        refuse_threads(self)
+
+    def test_reactor_sends_the_keepalives_of_an_exemption(self) -> None:
+        self.sender.exempt_from_watchdog()
+        self.clock.advance(1)
+        self.assertEqual(["WATCHDOG=1"] * 2, self.systemd.received())
+
+    def test_start_continues_with_a_warning_if_its_timeout_cannot_be_extended(self) -> None:
+        with captured_logs() as events:
+            self.sender.extend_start_timeout()
+        self.assertIn("limit on threads", formatEvent(events[0]))

@@ -1,12 +1,14 @@
 """The watchdog of a standalone member's reactor, without its thread."""
 
 import socket
+from unittest import mock
 
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from tests.threads import refuse_threads
 from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
 
 
@@ -40,6 +42,13 @@ class WatchdogTests(SynchronousTestCase):
 
     def closed_states(self):
         return [connection.client_sees_eof() for connection in self.connections]
+
+    def test_watchdog_starts_once_the_system_has_a_thread(self):
+        refuse_threads(self)
+        self.reactor.run()
+        with mock.patch("threading.Thread.start") as start:
+            self.reactor.pump([1, 1])
+        start.assert_called_once()
 
     def test_watchdog_closes_connections_once_the_reactor_is_blocked_past_the_time_limit(self):
         for _ in range(9):

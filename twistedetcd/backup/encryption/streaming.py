@@ -16,6 +16,8 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import IO, Any
 
+from twistedetcd.util.thread_refusal import start_thread
+
 SLICE_BYTES = 256 * 1024
 """pyrage holds the GIL, and takes about half a millisecond for this much."""
 
@@ -66,7 +68,7 @@ class _CopyThread:
         """
         Feed the chunks to the thread, and yield its output.  The thread also ends if the caller stops early.
         """
-        self._thread.start()
+        start_thread(self._thread)
         try:
             for _ in range(2):  # The thread has work while the caller handles a chunk.
                 self._inputs.put(next(chunks, b""))

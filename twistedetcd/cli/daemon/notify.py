@@ -19,6 +19,7 @@ from twisted.internet.task import LoopingCall
 
 from twistedetcd.cli.daemon.start_progress import monitor_progress
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 
 START_EXTENSION_SECONDS = 90  # systemd's default timeout; it must cover the fsync of a whole store
 SEND_RETRY_DELAY_SECONDS = 0.5  # delay before retrying when the notification socket is full
@@ -69,7 +70,12 @@ class SystemdNotifier:
         """Ask for more time whenever the process has made progress, until `stop_extending_timeout`."""
         if self._socket_path:
             arguments = self._send_extension, self._end_of_start.wait
-            Thread(target=monitor_progress, args=arguments, name="start progress", daemon=True).start()
+            try:
+                start_thread(
+                    Thread(target=monitor_progress, args=arguments, name="start progress", daemon=True)
+                )
+            except ThreadRefusedError as error:
+                self._log.warn("cannot extend systemd's start timeout: {reason}", reason=error.strerror)
 
     def _send_extension(self) -> None:
         with suppress(OSError):  # The next one may succeed, and `notify` reports a persistent failure.
@@ -92,7 +98,12 @@ class SystemdNotifier:
         self.stop_watchdog()
         if self._socket_path and self.watchdog_seconds:
             self._end_of_exemption = end = Event()
-            Thread(target=self._send_keepalives_until, args=(end,), name="keepalives", daemon=True).start()
+            thread = Thread(target=self._send_keepalives_until, args=(end,), name="keepalives", daemon=True)
+            try:
+                start_thread(thread)
+            except ThreadRefusedError as error:
+                self._log.warn("systemd's watchdog may end a slow start: {reason}", reason=error.strerror)
+                self.start_watchdog()
 
     def _send_keepalives_until(self, end: Event) -> None:
         while not end.is_set():

@@ -18,6 +18,8 @@ from twisted.application.service import Service
 from twisted.internet.interfaces import ITCPTransport
 
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import start_thread
+from twistedetcd.util.thread_retry import start_or_retry
 from twistedetcd.util.timer import Timer
 
 HEARTBEAT_CHECK_SECONDS = 1.0
@@ -37,6 +39,7 @@ class ReactorWatchdog(Service):
         self._missed_heartbeats_max = round(limit_seconds / HEARTBEAT_CHECK_SECONDS)
         self._missed_heartbeat_count = 0
         self._heartbeat_timer = Timer(reactor)
+        self._thread_retry_timer = Timer(reactor)
         self._stop_event = Event()
 
     def startService(self) -> None:
@@ -44,18 +47,22 @@ class ReactorWatchdog(Service):
         self._stop_event = Event()
         self._record_reactor_heartbeat()
         # Startup may block for long, and has no clients yet.
+        self._reactor.callWhenRunning(start_or_retry, self._thread_retry_timer, self._start_thread)
+
+    def _start_thread(self) -> None:
         thread = Thread(
             target=self._monitor_heartbeat_until_stopped,
             args=(self._stop_event,),
             name="twistedetcd watchdog",
             daemon=True,
         )
-        self._reactor.callWhenRunning(thread.start)
+        start_thread(thread)
 
     def stopService(self) -> None:
         super().stopService()
         self._stop_event.set()
         self._heartbeat_timer.stop()
+        self._thread_retry_timer.stop()
 
     def _record_reactor_heartbeat(self) -> None:
         self._missed_heartbeat_count = 0

@@ -37,6 +37,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.protocols.tls import TLSOptions
+from twistedetcd.util.thread_refusal import start_thread
 
 WATCH_POLL_SECONDS = 0.1
 RPC_TIMEOUT_SECONDS = 30.0
@@ -88,7 +89,7 @@ class SourceCluster:
         self._reactor_thread = Thread(
             target=self._reactor.run, kwargs={"installSignalHandlers": False}, daemon=True
         )
-        self._reactor_thread.start()
+        start_thread(self._reactor_thread)
 
     def close(self) -> None:
         """Disconnect and stop the reactor."""
