@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import errno
 import gc
 import io
 import os
@@ -14,7 +15,7 @@ import threading
 import time
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from twisted.application.service import Application, IServiceMaker, MultiService, Service
 from twisted.internet import reactor
@@ -23,6 +24,7 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.logger import ILogObserver, LogLevel, formatEvent
 from twisted.plugin import getPlugins
 from twisted.python.failure import Failure
+from twisted.scripts.twistd import ServerOptions
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
@@ -115,6 +117,25 @@ class TapCase(SynchronousTestCase):
         options = Options()
         options.parseOptions([f"--data-dir={self.directory}", *flags])
         return options
+
+
+class ClosedWorkingDirectoryTests(TapCase):
+    """The user may not enter the working directory, as after ``sudo -u etcd`` in root's home."""
+
+    def make_service(self, *twistd_flags: str) -> object:
+        options = self.options()
+        options.parent = ServerOptions()
+        options.parent.parseOptions(["-n", *twistd_flags])
+        with patch("os.chdir", side_effect=PermissionError(errno.EACCES, "Permission denied")):
+            return makeService(options)
+
+    def test_start_fails_with_the_remedy(self) -> None:
+        self.assertEqual(1, self.assertRaises(SystemExit, self.make_service).code)
+        self.assertRegex(self.err.getvalue(), "^cannot enter the working directory .*'cd /'\n$")
+
+    def test_member_starts_if_twistd_changes_to_another_directory(self) -> None:
+        for flag in ("--rundir", "--chroot"):
+            self.assertIsInstance(self.make_service(flag, self.directory), MemberProcess)
 
 
 class OptionsTests(TapCase):

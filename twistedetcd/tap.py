@@ -627,6 +627,8 @@ def makeService(options: Options) -> IService:
 def _build_process(options: Options) -> StandaloneProcess:
     twistd: Any = options.parent
     is_twist = _is_twist(twistd)
+    if twistd and twistd.get("rundir") == os.curdir and not twistd.get("chroot"):
+        _require_accessible_working_directory()
     path = None if is_twist else _twistd_log_path(twistd)
     own_log = path is None and not is_twist
     if options.gateway is not None:
@@ -640,6 +642,19 @@ def _build_process(options: Options) -> StandaloneProcess:
         else:
             own_log = path != "-" or bool(twistd["nodaemon"])  # twistd refuses stdout for a daemon
     return MemberProcess(config, own_log, twistd)
+
+
+def _require_accessible_working_directory() -> None:
+    """Exit with the remedy if twistd's own ``chdir`` would end in a traceback."""
+    try:
+        os.chdir(os.curdir)
+    except OSError as error:
+        # Changing to another directory here would silently change the meaning of every relative path.
+        print_fatal_error(
+            f"cannot enter the working directory ({error.strerror}); "
+            "change to a directory that this user may enter, for example with 'cd /'"
+        )
+        raise SystemExit(1) from None
 
 
 def _freeze_existing_objects() -> None:
