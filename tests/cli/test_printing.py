@@ -32,6 +32,18 @@ class TableTests(SynchronousTestCase):
 +----------+--------------------------------+-------+"""
         self.assertEqual(expected, rendered)
 
+    def test_long_value_fills_its_lines_without_loss(self) -> None:
+        """Balancing the lines, at a quadratic cost, would make them as wide as the long word."""
+        long_word, full_line = "x" * 100, "three   spaces stay in a value"
+        expected = [long_word, *[full_line] * 40, "end"]
+        table = format_table(("value",), [(" ".join(expected),)])
+        self.assertEqual(expected, [line.strip("| ") for line in table.split("\n")[3:-1]])
+
+    def test_long_word_does_not_widen_the_other_rows(self) -> None:
+        word = "x" * 2000
+        lines = format_table(("value",), [(word,), ("short",)]).split("\n")
+        self.assertEqual([f"| {word} |", f"| {'short':>30} |"], lines[3:-1])
+
     def test_tab_separated_columns_are_aligned_separately_in_each_block_of_lines(self) -> None:
         text = "a\tfirst\nlonger than that\tsecond\n\nb\tthird"
         self.assertEqual("a\t\t\tfirst\nlonger than that\tsecond\n\nb\tthird", align_columns(text))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import zip_longest
 from math import floor, log
@@ -10,6 +11,14 @@ from operator import itemgetter
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _TAB_WIDTH = 8
 _CELL_WIDTH_MAX = 30
+_ALIGNED_LENGTH_MAX = 1000
+"""
+The longest text that gets etcd's layout, whose cost is quadratic.  A cell of ``history`` is a whole value.
+
+The lines of a longer cell are not balanced.  A longer word overflows its column and widens no other line.
+"""
+_FILLED_LINE_PATTERN = re.compile(rf"(.{{0,{_CELL_WIDTH_MAX}}}|[^ ]+) ", re.DOTALL)
+"""As many words as fit on a line, or else one word, and the space that follows."""
 
 
 def format_table(headers: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -18,7 +27,11 @@ def format_table(headers: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     all_rows = list(rows)
     lines = [line for row in all_rows for line in zip_longest(*map(_wrap_cell, row), fillvalue="")]
     widths = [
-        max(*map(len, column), *(min(len(row[index]), _CELL_WIDTH_MAX) for row in all_rows), 0)
+        max(
+            *(len(text) for text in column if len(text) <= _ALIGNED_LENGTH_MAX),
+            *(min(len(row[index]), _CELL_WIDTH_MAX) for row in all_rows),
+            0,
+        )
         for index, column in enumerate(zip(titles, *lines, strict=True))
     ]
     rule = "+".join(["", *("-" * (width + 2) for width in widths), ""])
@@ -36,6 +49,8 @@ def _format_row(cells: Iterable[str]) -> str:
 
 def _wrap_cell(cell: str) -> list[str]:
     """Word-wrap a long cell, minimizing the sum of squares of each line's unused width."""
+    if len(cell) > _ALIGNED_LENGTH_MAX:
+        return _FILLED_LINE_PATTERN.findall(cell + " ")
     words = cell.split(" ")
     width_max = max(_CELL_WIDTH_MAX, *map(len, words)) if len(cell) > _CELL_WIDTH_MAX else len(cell)
     best: list[tuple[int, list[str]]] = [(0, [])]  # best[n]: the cost and lines for the last n words
