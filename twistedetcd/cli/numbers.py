@@ -25,6 +25,11 @@ def quoted(text: str) -> str:
     return quoted_bytes(text.encode("utf-8", "surrogateescape"))
 
 
+def printable(text: str) -> str:
+    """Quote text, such as a member's name, if it could forge a line or control a terminal."""
+    return text if text.isprintable() else quoted(text)
+
+
 def parse_int(text: str, base: int = 10, allowed: range = INT64_RANGE) -> int:
     """
     Parse an integer in Go syntax.

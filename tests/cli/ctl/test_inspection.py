@@ -9,6 +9,7 @@ from twisted.internet.defer import fail
 from tests.cli.ctl import STILL_RUNNING, CtlCase, Terminal
 from twistedetcd.cli.ctl import revert
 from twistedetcd.client.inspection import history
+from twistedetcd.cluster.members import Member
 from twistedetcd.errors import Code, EtcdError, RequestTooLargeError
 
 
@@ -166,6 +167,10 @@ class InspectionTests(CtlCase):
         result = self.run_line("top", stream=Terminal)
         self.assertEqual(STILL_RUNNING, result.status)
         self.assertGreater(result.output.count("\x1b[2JADDRESS"), 1)
+
+    def test_top_escapes_member_names(self):
+        self.running.member.cluster.add(Member(99, ("http://b:2380",), True, "b\x1bc", ("http://b:2379",)))
+        self.assertIn(r'Member "b\x1bc" did not report', self.run_ok("top"))
 
     def test_revert_rejects_a_malformed_target_a_future_revision_or_an_unrecorded_time(self):
         for state in ("", "0", "-1", "-5m", "soon", "9" * 30, "9" * 30 + "h", "0001-01-01"):

@@ -54,6 +54,13 @@ class MigrationTests(CtlCase):
         self.pretend_etcd("3.5.26")
         self.assertNotIn("upgrade it to 3.5.26", self.run_line("check migration").output)
 
+    def test_migration_check_escapes_member_names(self):
+        self.running.member.cluster.add(Member(99, ("http://b:2380",), True, "b\x1bc", ("http://b:2379",)))
+        self.pretend_etcd("3.5.25")
+        output = self.run_line("check migration").output
+        self.assertIn(r'Member "b\x1bc"', output)
+        self.assertNotIn("\x1b", output)
+
     def test_single_member_of_an_old_etcd_patch_gets_a_warning_and_only_the_advice_to_swap(self):
         self.pretend_etcd("3.5.11", has_v2_keys=False)
         result = self.run_line("check migration")

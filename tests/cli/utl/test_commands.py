@@ -365,6 +365,17 @@ class RecoverTests(UtlCase):
         )
         self.run_expecting_error("recover", status=128)
 
+    def test_recover_escapes_member_names(self) -> None:
+        data_dir = self.restore_snapshot(
+            "one",
+            "--name=one\x1bc",
+            f"--initial-cluster=one\x1bc={PEER_URL_PREFIX}1,two\x1bc={PEER_URL_PREFIX}2",
+            f"--initial-advertise-peer-urls={PEER_URL_PREFIX}1",
+        )
+        report = self.run_successfully("recover", data_dir)
+        self.assertIn(r'("one\x1bc")', report)
+        self.assertIn(r'("two\x1bc")', report)
+
     def test_recover_reads_a_store_whose_storage_version_differs_from_its_cluster_version(self) -> None:
         """A snapshot that etcd saves just after a version change has the same mismatch."""
         self.run_successfully("migrate", f"--data-dir={self.directory}", "--target-version=3.7")

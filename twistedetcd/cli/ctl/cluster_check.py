@@ -18,7 +18,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.leader_probe import Probe, Status, probe_endpoints
 from twistedetcd.cli.ctl.member_releases import fill_in_releases
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
-from twistedetcd.cli.numbers import quoted
+from twistedetcd.cli.numbers import printable
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import IChannel
@@ -155,20 +155,15 @@ def _print_probes(ctl: Invocation, error: str, probes: Sequence[Probe]) -> None:
         )
     lines = [
         *_format_rows(ctl, "ENDPOINT STATUS MESSAGE", probes),
-        f"No member reported its warnings: {_printable(error)}.",
+        f"No member reported its warnings: {printable(error)}.",
         conclusion,
     ]
     endpoints = [probe._asdict() for probe in probes]
     print_json_or_lines(ctl, {"healthy": False, "members": [], "error": error, "endpoints": endpoints}, lines)
 
 
-def _printable(text: str) -> str:
-    """Escape control characters: messages quote other programs, such as a backup target."""
-    return text if text.isprintable() else quoted(text)
-
-
 def _format_rows(ctl: Invocation, headings: str, rows: Iterable[Sequence[str]]) -> Iterable[str]:
-    cells = [[_printable(cell) for cell in row] for row in rows]
+    cells = [[printable(cell) for cell in row] for row in rows]
     if cells and ctl.display.output_format == "table":
         return format_table_or_columns(ctl, headings, cells)
     return [": ".join(row) for row in cells]
@@ -188,8 +183,8 @@ def _as_json(member: MemberWarnings) -> dict[str, Any]:
 def _format_releases(members: Sequence[MemberWarnings]) -> str:
     names_by_release: dict[str, list[str]] = {}
     for member in members:
-        name = _printable(member.name or f"{member.ID:x}")
-        names_by_release.setdefault(_printable(member.release or "unknown"), []).append(name)
+        name = printable(member.name or f"{member.ID:x}")
+        names_by_release.setdefault(printable(member.release or "unknown"), []).append(name)
     groups = [f"{release} ({', '.join(names)})" for release, names in names_by_release.items()]
     return f"Releases: {', '.join(groups)}."
 

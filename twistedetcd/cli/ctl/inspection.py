@@ -30,6 +30,7 @@ from twistedetcd.cli.ctl.inspection_common import (
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, UINT_TYPE, Flag
+from twistedetcd.cli.numbers import printable
 from twistedetcd.cli.printing import format_size, format_table
 from twistedetcd.client.inspection import (
     USAGE_TIMEOUT_SECONDS,
@@ -185,13 +186,13 @@ async def _top_command(invocation: Invocation) -> None:
                     row.last_port or "-",
                     format_key_or_value(invocation, row.user.encode() or b"-"),
                 ),
-                *(row.member, row.requests_per_second),
+                *(printable(row.member), row.requests_per_second),
                 *(format_size(row.received_bytes_per_second), format_size(row.sent_bytes_per_second)),
                 *(row.watches, row.requests, format_size(row.received_bytes + row.sent_bytes)),
             )
             for row in sample.clients
         )
-        lines = [f"Member {name} did not report its clients." for name in sample.missing_members]
+        lines = [f"Member {printable(name)} did not report its clients." for name in sample.missing_members]
         lines += format_table_or_columns(
             invocation, "ADDRESS PORT USER MEMBER REQ/S IN/S OUT/S WATCHES REQUESTS BYTES", rows
         )

@@ -20,6 +20,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.metrics_probe import HTTP_PROBE_EXCEPTIONS, fetch_metrics
 from twistedetcd.cli.errors import EXIT_BAD_ARGUMENTS, CommandError
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
+from twistedetcd.cli.numbers import printable
 from twistedetcd.cli.printing import format_size
 from twistedetcd.client.addresses import reject_credentials
 from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION, Version
@@ -98,7 +99,9 @@ async def _check_migration_command(ctl: Invocation) -> None:
     survey = ClusterMigrationReport()
     members = (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members
     for listed in members:
-        member = MemberMigrationReport(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
+        member = MemberMigrationReport(
+            listed.ID, printable(listed.name) or f"{listed.ID:x}", listed.isLearner
+        )
         member.has_started = bool(listed.clientURLs)
         survey.members.append(member)
         await _detect_member_implementation(ctl, survey, member, listed.clientURLs)
@@ -321,7 +324,7 @@ async def _check_auth_compatibility(ctl: Invocation, survey: ClusterMigrationRep
 
 def _check_certificates(ctl: Invocation, survey: ClusterMigrationReport, members: Sequence[Any]) -> None:
     tls_urls = [
-        (member.name or f"{member.ID:x}", url, is_peer)
+        (printable(member.name) or f"{member.ID:x}", url, is_peer)
         for member in members
         for urls, is_peer in ((member.clientURLs, False), (member.peerURLs, True))
         for url in map(str.strip, urls)

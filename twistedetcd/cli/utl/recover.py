@@ -8,6 +8,7 @@ from contextlib import closing
 from itertools import starmap, zip_longest
 from typing import NamedTuple
 
+from twistedetcd.cli.numbers import printable
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.ownership import as_member_owner
@@ -122,14 +123,12 @@ def recover_from_quorum_loss(
             "pass directories of one cluster only"
         )
     lines = [
-        f"{one.directory}: member {one.member.id:x} ({one.member.name}), log to entry {one.last_index} of "
+        f"{one.directory}: member {_describe_member(one.member)}, log to entry {one.last_index} of "
         f"term {one.last_term}, {one.applied_index} applied{', a seed' if is_seed(one) else ''}"
         for one in survivors
     ]
     best = survivors[0]
-    removed_members = (
-        ", ".join(f"{one.id:x} ({one.name})" for one in best.other_members) or "removing any member"
-    )
+    removed_members = ", ".join(map(_describe_member, best.other_members)) or "removing any member"
     if not confirmed:
         return [
             *lines,
@@ -152,6 +151,10 @@ def recover_from_quorum_loss(
         *([f"Its revision is now {revision}."] if bump else []),
         next_steps,
     ]
+
+
+def _describe_member(member: Member) -> str:
+    return f"{member.id:x} ({printable(member.name)})"
 
 
 def _force_new_cluster(survivor: SurvivingMember, bump: RevisionBump | None) -> int:
