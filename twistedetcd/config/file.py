@@ -8,6 +8,7 @@ or ``010`` is rarely what the operator meant.  Keys are case-insensitive.
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterator
 from fractions import Fraction
 from typing import Any, NamedTuple
@@ -29,6 +30,12 @@ from twistedetcd.errors import ConfigError
 _YAML_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Prefer libyaml, from which etcd's parser derives.  The pure-Python loader is slightly stricter."""
 _NON_INDENT_WHITESPACE_PATTERN = re.compile(r"(?<=\S)[ \t]+")
+_UNICODE_SPACE_PATTERN = re.compile(r" *(?:-|[\w-]+:|[\w-]+(?=.:))?([\xa0\u2000-\u200b\u202f\u205f\u3000])")
+"""
+A character that looks like a space, in a line's indentation, after a list's dash, or beside a key's colon.
+
+Text that was copied from a web page often has such characters, and YAML treats them as letters.
+"""
 _UNQUOTED_SCALAR_STYLES = (None, "")  # the styles of a scalar without quotes
 _YAML_FLOAT_PATTERN = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]{1,3})?")
 
@@ -92,25 +99,29 @@ def _load_yaml(path: str, read_file: ReadFileFunction, warnings: list[str]) -> A
     if _YAML_LOADER is yaml.SafeLoader:
         # The pure-Python loader rejects tabs between words, which libyaml accepts.
         text = _NON_INDENT_WHITESPACE_PATTERN.sub(lambda blanks: " " * len(blanks[0]), text)
+    unicode_space = _describe_unicode_space(text)
     loader = _YAML_LOADER(text)
     try:
         root = loader.get_node() if loader.check_node() else None
         if root is not None:
             if not isinstance(root, yaml.MappingNode):
-                raise ConfigError(f"the config file {path} must be a mapping of keys to values")
+                hint = f": {unicode_space}" if unicode_space else ""
+                raise ConfigError(f"the config file {path} must be a mapping of keys to values{hint}")
             _resolve_yaml_merge_keys(loader, root)
             if _has_more_yaml_documents(loader):
                 warnings.append(f"the config file {path} has several documents: only the first is used")
         else:
             warnings.append(f"the config file {path} is empty")
     except yaml.YAMLError as error:
-        raise ConfigError(
-            f"the config file {path} is not valid YAML: {_describe_yaml_error(error, text)}"
-        ) from error
+        # After a Unicode space, the parser fails only at a later line.
+        problem = unicode_space or _describe_yaml_error(error, text)
+        raise ConfigError(f"the config file {path} is not valid YAML: {problem}") from error
     except RecursionError as error:
         raise ConfigError(f"the config file {path} is not valid YAML: it is nested too deep") from error
     finally:
         loader.dispose()
+    if unicode_space:
+        warnings.append(f"a setting in the config file {path} may be misread: {unicode_space}")
     return root
 
 
@@ -137,6 +148,15 @@ def _decode_file_content(path: str, content: bytes) -> str:
     if "\0" in text:
         raise ConfigError(f"the config file {path} is not text: save it in UTF-8")
     return text
+
+
+def _describe_unicode_space(text: str) -> str:
+    """Return the line and the remedy for the first misplaced Unicode space, or an empty string."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if match := _UNICODE_SPACE_PATTERN.match(line):
+            name = unicodedata.name(match[1]).lower()
+            return f"line {number}: replace U+{ord(match[1]):04X} ({name}) with an ordinary space"
+    return ""
 
 
 def _describe_yaml_error(error: yaml.YAMLError, text: str) -> str:
