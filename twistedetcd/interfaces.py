@@ -185,7 +185,17 @@ class IBackend(Interface):
         """Return the size of the database on disk, including free pages."""
 
     def size_in_use_bytes() -> int:
-        """Return the size of the database, excluding pages that are free for reuse."""
+        """
+        Return the size of the database, excluding pages that are free for reuse.
+
+        The quota limits this size, so it must include a batch as soon as `write` returns, even a batch that
+        is still in the backend's own log.  It must not exceed `size_bytes`, because the member takes the
+        difference for free space.
+
+        Deleted and overwritten data may count until the backend reclaims its space, as in a log-structured
+        store.  A compaction then frees no quota at once, but a defragmentation does, because it copies the
+        remaining data into a new backend.
+        """
 
     def close() -> None:
         """Close files and release locks.  All read transactions must already be closed."""

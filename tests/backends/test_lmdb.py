@@ -35,6 +35,7 @@ class LMDBConformanceTests(BackendKit, SynchronousTestCase):
     """The conformance suite."""
 
     factory = LMDBFactory()
+    frees_space_at_once = True
 
 
 class OpeningTests(SynchronousTestCase):

@@ -12,6 +12,7 @@ class MemoryConformanceTests(BackendKit, SynchronousTestCase):
     """The conformance suite."""
 
     factory = MemoryFactory()
+    frees_space_at_once = True
     durable = False
 
     def test_conformance_suite_fails_a_backend_that_reports_reused_space_as_free(self):

@@ -23,6 +23,7 @@ from twistedetcd.files.local import LocalFile
 from twistedetcd.interfaces import IApplier
 from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse, PutRequest
 from twistedetcd.testing.applier import ApplierKit
+from twistedetcd.testing.backend import BackendKit
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.network import SimulatedTransport
 from twistedetcd.testing.peertransport import TWO
@@ -104,6 +105,41 @@ class BrokenPluginTests(BrokenPluginCase):
         )
         self.assert_suite_catches("put_overwrite_delete", MemoryBackend, "write", no_deletes)
         self.assert_suite_catches("sizes", MemoryBackend, "size_in_use_bytes", lambda _: 0)
+
+    def test_backend_suite_requires_deletes_to_free_space_only_if_the_backend_promises_that(self):
+        class AppendOnlyBackend(MemoryBackend):
+            written_bytes = 0
+
+            def write(self, batch):
+                super().write(batch)
+                for pairs in batch.values():
+                    self.written_bytes += sum(len(key) + len(value or b"") for key, value in pairs.items())
+
+            def size_bytes(self):
+                return self.written_bytes
+
+            size_in_use_bytes = size_bytes
+
+        class Suite(BackendKit, SynchronousTestCase):
+            factory = SimpleNamespace(open=lambda directory: AppendOnlyBackend())
+            durable = False
+            cache_bytes = 10_000
+
+        class StrictSuite(Suite):
+            frees_space_at_once = True
+
+        for rule in (
+            "sizes",
+            "space_is_used_again",
+            "deleting_few_large_values_frees_space",
+            "ten_times_the_cache",
+        ):
+            result = unittest.TestResult()
+            Suite(f"test_{rule}").run(result)
+            self.assertEqual([], result.errors + result.failures)
+            StrictSuite(f"test_{rule}").run(result)
+            [(_, trace)] = result.failures
+            self.assertIn("with frees_space_at_once", trace)
 
     def test_transport_suite_fails_a_broken_transport(self):
         """A transport may not repeat or alter messages, invent responses, or hide a disconnection."""

@@ -50,6 +50,8 @@ class BackendKit(_TestCaseBase):
     Attributes:
         factory: The factory of the backend under test.
         durable: Whether data survives closing and reopening the backend.
+        frees_space_at_once: Whether to check also that the space of deleted data is free after the next
+            commit.  `IBackend` does not require that.
         cache_bytes: The size of the backend's cache, as `factory` opens it.  One test stores ten times that.
         backend: The backend under test, new and empty for each test.
         directory: The backend's data directory.
@@ -58,6 +60,7 @@ class BackendKit(_TestCaseBase):
     # An IBackendFactory.  Type checkers need a plugin to see that an object provides a zope interface.
     factory: ClassVar[Any]
     durable: ClassVar[bool] = True
+    frees_space_at_once: ClassVar[bool] = False
     cache_bytes: ClassVar[int] = 1 << 20
 
     def setUp(self) -> None:
@@ -458,26 +461,44 @@ class BackendKit(_TestCaseBase):
 
     # Sizes.
 
+    def _assert_counts_data(self, bytes_min: int) -> None:
+        in_use, size = self.backend.size_in_use_bytes(), self.backend.size_bytes()
+        self.assertGreaterEqual(
+            in_use,
+            bytes_min,
+            "size_in_use_bytes must include all committed data, because the quota relies on it",
+        )
+        self.assertLessEqual(
+            in_use, size, "size_in_use_bytes must not exceed size_bytes, because the difference is free space"
+        )
+
+    def _assert_freed_if_promised(self, bytes_limit: int) -> None:
+        if self.frees_space_at_once:
+            rule = "with frees_space_at_once, size_in_use_bytes must exclude deleted data"
+            self.assertLess(self.backend.size_in_use_bytes(), bytes_limit, rule)
+
     def test_sizes(self) -> None:
-        """``size_in_use_bytes`` grows with writes, falls with deletes, and never exceeds ``size_bytes``."""
+        """``size_in_use_bytes`` grows with writes, and never exceeds ``size_bytes``."""
         empty = self.backend.size_in_use_bytes()
-        self.assertLessEqual(empty, self.backend.size_bytes())
+        self._assert_counts_data(0)
         names = [b"%04d" % number for number in range(500)]
         self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(names, 2000)})
         full = self.backend.size_in_use_bytes()
-        self.assertGreaterEqual(full - empty, 500 * 2000)
-        self.assertLessEqual(full, self.backend.size_bytes())
+        self._assert_counts_data(empty + 500 * 2000)
         self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names)})
         self.backend.write({b"other": {b"a": b"1"}})
-        self.assertLess(self.backend.size_in_use_bytes(), full // 10 + empty + 1)
-        self.assertLessEqual(self.backend.size_in_use_bytes(), self.backend.size_bytes())
+        self._assert_freed_if_promised(full // 10 + empty + 1)
+        self._assert_counts_data(0)
 
     def test_space_is_used_again(self) -> None:
-        """Repeatedly overwriting the same keys reuses space, so the database size stays bounded."""
+        """Overwritten keys still count.  With `frees_space_at_once`, their old space is reused."""
         names = [b"%04d" % number for number in range(100)]
         for step in range(30):
             self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(names, 1000, b"%d" % step)})
-        self.assertLess(self.backend.size_bytes(), 10 * 100 * 1000)
+        self._assert_counts_data(100 * 1000 * 3 // 4)
+        if self.frees_space_at_once:
+            rule = "with frees_space_at_once, overwriting the same keys must reuse their space"
+            self.assertLess(self.backend.size_bytes(), 10 * 100 * 1000, rule)
 
     def test_reused_space_counts_as_used(self) -> None:
         """The quota relies on the size in use, so it must grow again when writes reuse free pages."""
@@ -488,15 +509,13 @@ class BackendKit(_TestCaseBase):
                 self.backend.write(
                     {TEST_BUCKET_NAME: _incompressible_values_by_key(names[first : first + step], length)}
                 )
-                in_use = self.backend.size_in_use_bytes()
-                self.assertGreaterEqual(in_use, first * length * 3 // 4)
-                self.assertLessEqual(in_use, self.backend.size_bytes())
+                self._assert_counts_data(first * length * 3 // 4)
             # The last record stays, so that the backend cannot simply truncate its file.
             self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names[:-1])})
             self.backend.write({b"other": {b"a": b"1"}})
 
     def test_deleting_few_large_values_frees_space(self) -> None:
-        """The size in use follows the bytes that are deleted, however small their share of the keys is."""
+        """The size in use follows the bytes of large values, however small their share of the keys is."""
         large = [b"large%d" % number for number in range(4)]
         self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(large, 500_000)})
         self.backend.write(
@@ -505,10 +524,10 @@ class BackendKit(_TestCaseBase):
         if self.durable:
             self.reopen()
         before = self.backend.size_in_use_bytes()
-        self.assertGreaterEqual(before, 2_000_000)
+        self._assert_counts_data(2_000_000)
         self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(large)})
         self.backend.write({b"other": {b"a": b"1"}})
-        self.assertLess(self.backend.size_in_use_bytes(), before - 1_000_000)
+        self._assert_freed_if_promised(before - 1_000_000)
 
     def test_ten_times_the_cache(self) -> None:
         """A store much larger than the cache can be compacted while a view still reads all of it."""
@@ -518,7 +537,7 @@ class BackendKit(_TestCaseBase):
         for batch in batches:
             self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(batch, length)})
         full = self.backend.size_in_use_bytes()
-        self.assertGreaterEqual(full, len(names) * length)
+        self._assert_counts_data(len(names) * length)
         view = self.view()
         for batch in batches:
             self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(batch)})
@@ -530,7 +549,7 @@ class BackendKit(_TestCaseBase):
         view.close()
         self.backend.write({b"other": {b"a": b"1"}})
         self.assertEqual([], self.content())
-        self.assertLess(self.backend.size_in_use_bytes(), full // 2)
+        self._assert_freed_if_promised(full // 2)
 
     # Opening and closing.
 

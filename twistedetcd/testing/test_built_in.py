@@ -45,12 +45,14 @@ class LMDBTests(BackendKit, _TidyTestCase):
     """``--backend=lmdb``."""
 
     factory = LMDBFactory()
+    frees_space_at_once = True
 
 
 class BerkeleyDBTests(BackendKit, _TidyTestCase):
     """``--backend=berkeleydb``, with a small cache, because one test stores ten times as much."""
 
     factory = berkeleydb.BerkeleyDBFactory()
+    frees_space_at_once = True
     cache_bytes = berkeleydb.CACHE_BYTES_MIN
 
     def setUp(self) -> None:
@@ -68,6 +70,7 @@ class MemoryTests(BackendKit, SynchronousTestCase):
     """``--backend=memory``."""
 
     factory = MemoryFactory()
+    frees_space_at_once = True
     durable = False
 
 

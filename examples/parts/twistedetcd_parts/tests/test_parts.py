@@ -28,6 +28,7 @@ class EngineTests(BackendKit, SynchronousTestCase):
     """The SQLite backend conforms to `IBackend`."""
 
     factory = SQLiteFactory()
+    frees_space_at_once = True
 
     def test_sqlite_wal_is_truncated_despite_an_open_read_transaction(self) -> None:
         self.patch(engine, "LOG_BYTES", 100_000)
