@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd import wire
 from twistedetcd.pb import raft_pb2, record_pb2, snap_pb2
@@ -45,7 +45,7 @@ messages = st.builds(
     vote=numbers,
     responses=st.just(()),
 )
-property_settings = settings(max_examples=100, deadline=None)
+property_settings = settings(max_examples=100)
 
 
 def protobuf_entry(entry: Entry) -> raft_pb2.Entry:

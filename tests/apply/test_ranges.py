@@ -6,11 +6,11 @@ from random import Random
 from typing import Any
 from unittest import mock
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness, op_put
+from tests.properties import given, settings
 from tests.tiers import LONG, extended
 from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
@@ -152,7 +152,7 @@ class FilterTests(RangeCase):
         self.assertEqual(("d", False, 4), self.find(min_mod_revision=7, limit=1))
 
     @extended
-    @settings(derandomize=True, deadline=None, database=None, max_examples=200 if LONG else 100)
+    @settings(derandomize=True, database=None, max_examples=200 if LONG else 100)
     @given(
         limit=st.integers(-1, 5),
         order=st.sampled_from([NONE, ASCEND, DESCEND]),

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from google.protobuf.message import DecodeError
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import PlainPut, Request, RequestEncoder, decode, parse_put_request
@@ -18,7 +18,7 @@ from twistedetcd.apply.txn import messages, requests_in
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 
-SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=100)
+SETTINGS = settings(derandomize=True, database=None, max_examples=100)
 MEMBER_BITS = 0x8E9E << 48
 ids = st.one_of(
     st.integers(1 << 14, 2**64 - 40_000),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.apply import responses
 from twistedetcd.apply.responses import Header
@@ -21,7 +21,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 
-SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=60)
+SETTINGS = settings(derandomize=True, database=None, max_examples=60)
 EDGES = [1, 127, 128, 16383, 16384, 2**28 - 1, 2**28, 2**63 - 1]
 revisions = st.one_of(st.sampled_from(EDGES), st.integers(1, 2**63 - 1))
 ids = st.one_of(st.sampled_from([*EDGES, 2**64 - 1]), st.integers(1, 2**64 - 1))

@@ -40,7 +40,6 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 FAST_ELECTIONS = ("--heartbeat-interval=50", "--election-timeout=500")
-ELECTION_SECONDS = 0.5  # the election timeout in those flags
 QUICK_CHANGES = () if LONG else ("--strict-reconfig-check=false",)
 """Flags that save the five seconds for which members must be connected before the membership can change."""
 COMMAND_SECONDS_MAX = 30.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -13,6 +13,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import settings
 from tests.tiers import LONG, extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import LeaseExistError, LeaseNotFoundError
@@ -195,7 +196,6 @@ class ModelTests(SynchronousTestCase):
                 max_examples=100 if LONG else 30,
                 stateful_step_count=40,
                 derandomize=True,
-                deadline=None,
                 database=None,
                 suppress_health_check=list(HealthCheck),
             ),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.model import in_range
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.mvcc.intervals import IntervalTree, _IntervalNode
 
@@ -30,7 +30,7 @@ class IntervalTreeTests(SynchronousTestCase):
     """The tree against a dictionary."""
 
     @extended
-    @settings(derandomize=True, deadline=None, max_examples=60)
+    @settings(derandomize=True, max_examples=60)
     @given(st.lists(st.tuples(ranges, st.booleans()), max_size=60), st.lists(keys, max_size=10))
     def test_tree_finds_exactly_the_ranges_containing_a_key(
         self, steps: list[tuple[tuple[bytes, bytes], bool]], query_keys: list[bytes]

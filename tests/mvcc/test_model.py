@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -21,6 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.model import Model, Record
 from tests.mvcc.stores import Stack, run
+from tests.properties import settings
 from tests.tiers import LONG, extended
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import CompactedError, EtcdError, FutureRevisionError
@@ -308,7 +309,6 @@ def check(machine: type[StoreMachine], examples: int, steps: int) -> None:
             max_examples=examples,
             stateful_step_count=steps,
             derandomize=True,
-            deadline=None,
             database=None,
             suppress_health_check=list(HealthCheck),
         ),

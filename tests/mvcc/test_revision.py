@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.mvcc.revision import main_revision_of, parse_record_key, record, record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.varint import varint
 
 INT64 = st.integers(0, 2**63 - 1)
-SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=150)
+SETTINGS = settings(derandomize=True, database=None, max_examples=150)
 
 
 class RecordKeyTests(SynchronousTestCase):

@@ -6,11 +6,11 @@ import gc
 from typing import Any
 from unittest.mock import Mock
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError
@@ -97,7 +97,7 @@ class OverlayTests(WriteBufferCase):
                 self.assertEqual(expected, list(self.write_buffer.range(BUCKET, start, end)), (start, end))
 
     @extended
-    @settings(derandomize=True, deadline=None, database=None, max_examples=150)
+    @settings(derandomize=True, database=None, max_examples=150)
     @given(steps=writes, start=st.sampled_from(NAMES), end=st.one_of(st.none(), st.sampled_from(NAMES)))
     def test_buffer_reads_like_a_dict_under_any_order_of_seals_and_commits(
         self, steps: list[Any], start: bytes, end: bytes | None
@@ -404,7 +404,7 @@ class KeysOnlyTests(WriteBufferCase):
         self.assertEqual([4, 2], list(map(len, chunks)))
 
     @extended
-    @settings(deadline=None, max_examples=60)
+    @settings(max_examples=60)
     @given(st.data(), st.sampled_from([10, 100, READ_BYTES, 2 * SLICE_BYTES]), st.booleans())
     def test_chunks_equal_single_reads_for_any_sizes(self, data: Any, size_max: int, keys_only: bool) -> None:
         super().setUp()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 
-from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given
 from tests.tiers import extended
 from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.properties import given, settings
 from tests.protocols.client import (
     START,
     data,
@@ -81,7 +81,7 @@ class LimitTests(Case):
 
     @extended
     @given(st.lists(st.tuples(steps, st.integers(0, 3)), max_size=25), st.booleans())
-    @settings(max_examples=200, deadline=None)
+    @settings(max_examples=200)
     def test_in_flight_call_count_is_correct_for_any_sequence_of_events(
         self, steps: list[tuple[str, int]], one_piece: bool
     ) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import random
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.raft.driver import Member, storage_with
 from tests.tiers import extended
 from twistedetcd.raft.errors import LocalMessageError, PeerNotFoundError, ProposalDroppedError
@@ -127,7 +127,7 @@ class SafetyTests(SynchronousTestCase):
     """Raft's safety properties (raft paper, figure 3)."""
 
     @extended
-    @settings(max_examples=25, deadline=None, derandomize=True)
+    @settings(max_examples=25, derandomize=True)
     @given(st.integers(0, 2**32))
     def test_cluster_stays_safe_under_random_faults_and_converges(self, seed: int) -> None:
         """Each term has one leader, each index has one entry, and commit indexes never decrease."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.raft.errors import InvariantError, LogCompactedError, LogUnavailableError
 from twistedetcd.raft.log import RaftLog
@@ -87,7 +87,7 @@ class UnstableTests(SynchronousTestCase):
         self.assertIsNone(tail.snapshot)
 
     @extended
-    @settings(max_examples=200, deadline=None)
+    @settings(max_examples=200)
     @given(st.data())
     def test_log_matches_model_under_any_interleaving_of_appends_and_saves(self, data: st.DataObject) -> None:
         storage, model, term = MemoryStorage(), list[Entry](), 0

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.raft.driver import Member, single_leader, storage_with
 from tests.tiers import extended
 from twistedetcd.raft.errors import InvariantError, ProposalDroppedError
@@ -274,7 +274,7 @@ class RestartTests(SynchronousTestCase):
         self.assertRaises(InvariantError, Member, storage=storage)
 
     @extended
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=60)
     @given(
         st.lists(st.tuples(st.integers(1, 4), st.sampled_from(["go", "crash", "crash unsaved"])), max_size=12)
     )

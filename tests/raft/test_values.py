@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given
 from tests.raft.driver import no_jitter
 from tests.tiers import extended
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
@@ -47,7 +47,6 @@ class SizeTests(SynchronousTestCase):
         self.assertEqual(3 + 1 + 2 + 3 + 3 + 200, encoded_entry_size(Entry(300, 20000, b"x" * 200, 1)))
 
     @extended
-    @settings(deadline=None)
     @given(
         st.integers(120, 130),
         st.lists(st.sampled_from([0, 1, 127, 128, 300]), max_size=12),

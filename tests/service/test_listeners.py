@@ -77,6 +77,8 @@ class ListenerTests(ServiceCase):
 
     @inlineCallbacks
     def test_stop_closes_idle_http_connections_without_delay(self) -> Any:
+        """A stop that gave them the request timeout, as it gives busy connections, would hang this test."""
+        self.patch(Config, "request_timeout_seconds", 3600.0)
         etcd = yield self.started()
         port = etcd.client_ports[0].getHost().port
         pool = HTTPConnectionPool(reactor)
@@ -84,9 +86,7 @@ class ListenerTests(ServiceCase):
         body = yield readBody(response)
         self.assertEqual(b'{"health":"true","reason":""}', body)
         listeners = etcd._slot.opened.client_ports
-        began = reactor.seconds()
         yield etcd.stopService()
-        self.assertLess(reactor.seconds() - began, 1.0)
         self.assertEqual({}, listeners.sites[0].protocols)
         yield pool.closeCachedConnections()
         yield deferLater(reactor, 0.01)

@@ -6,10 +6,10 @@ import re
 from collections import Counter
 from random import Random
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.snap.bboltfile import (
     INDEX,
     SMALL_CONTENT,
@@ -34,7 +34,7 @@ from twistedetcd.snap.bbolt.pages import (
 )
 from twistedetcd.snap.bbolt.reading import BUCKETS_MAX, DBSnapshotReader
 
-SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=300)
+SETTINGS = settings(derandomize=True, database=None, max_examples=300)
 ERROR_PATTERN = re.compile(
     r"database snapshot image (is damaged (at page [0-9]+|in the bucket [^:]+): .|"
     r"is cut short: .|is invalid: .|lacks the bucket .|has .)"

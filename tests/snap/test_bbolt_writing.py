@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from itertools import islice
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.snap.bboltfile import (
     INDEX,
     INDEX_META,
@@ -39,7 +39,7 @@ from twistedetcd.snap.bbolt.writing import (
 )
 from twistedetcd.util.work import run_to_completion
 
-SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=60)
+SETTINGS = settings(derandomize=True, database=None, max_examples=60)
 KEYS = st.binary(min_size=1, max_size=500).filter(
     lambda key: key not in (INSTALLING_SNAPSHOT_INDEX, RECORD_CHECKSUM)
 )

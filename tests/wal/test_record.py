@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from itertools import product
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.errors import DataDamagedError, WALCorruptError
 from twistedetcd.pb import record_pb2
@@ -42,7 +42,7 @@ class FrameTests(SynchronousTestCase):
 
     @extended
     @given(st.integers(0, 2**32 - 1), st.lists(st.binary(max_size=700), max_size=6))
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=60)
     def test_records_are_protobuf_in_frames_aligned_to_eight_bytes(
         self, crc: int, payloads: list[bytes]
     ) -> None:
@@ -58,7 +58,7 @@ class FrameTests(SynchronousTestCase):
 
     @extended
     @given(st.integers(0, 2**32 - 1), st.lists(st.binary(max_size=700), max_size=6))
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=60)
     def test_scanner_decodes_encoded_records_up_to_zeros_or_end_of_file(
         self, crc: int, payloads: list[bytes]
     ) -> None:

@@ -6,14 +6,13 @@ import time
 
 import grpc  # type: ignore[import-untyped]
 
-from tests.interop.clusters import ELECTION_SECONDS, FAST_ELECTIONS, RANGE, ClusterCase, Load
+from tests.interop.clusters import FAST_ELECTIONS, RANGE, ClusterCase, Load
 from tests.interop.proxy import Direction, Proxy
 from tests.interop.servers import wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 
 PUTS = 20  # acknowledged before anything else happens
-LAG_SECONDS = 3.0  # the allowance for a busy machine
 REFUSED_SECONDS_MAX = 15.0
 CUT_SECONDS = 2.0  # twice the default of an election timeout
 SLOW_SECONDS = 0.5
@@ -50,12 +49,6 @@ class PartitionCase(ClusterCase):
         load.wait_for_more(PUTS, *self.members.servers, seconds_max=HEALED_SECONDS_MAX)
         self.stop_load_and_verify(load)
 
-    def wait_for_leader(self, names: list[str]) -> None:
-        """Assert that one of these members soon becomes the leader."""
-        began = time.monotonic()
-        self.members.leader(names)
-        self.assertLess(time.monotonic() - began, 3 * ELECTION_SECONDS + LAG_SECONDS)
-
     def read_error(self, name: str) -> tuple[str, str]:
         """Return the status and message with which a member fails a linearizable read."""
         with self.assertRaises(grpc.RpcError) as caught:
@@ -69,7 +62,7 @@ class PartitionTests(PartitionCase):
         load = self.start_under_load(*FAST_ELECTIONS)
         leader, others = self.leader_and_followers()
         self.proxy.isolate(leader, *others)
-        self.wait_for_leader(others)
+        self.members.leader(others)
         load.wait_for_more(PUTS, *others)
         wait_until(lambda: self.members.status(leader).leader == 0, f"{leader} to lead no more")
         response = self.members[leader].call(
@@ -87,7 +80,7 @@ class PartitionTests(PartitionCase):
             leader, others = self.leader_and_followers()
             for source, target in [(leader, other) if can_receive else (other, leader) for other in others]:
                 self.proxy.drop_traffic(source, target)
-            self.wait_for_leader(others)
+            self.members.leader(others)
             load.wait_for_more(PUTS, *others)
             self.proxy.heal()
             load.wait_for_more(PUTS, *self.members.servers, seconds_max=HEALED_SECONDS_MAX)

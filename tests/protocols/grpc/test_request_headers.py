@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from urllib.parse import unquote_to_bytes
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.protocols.client import (
     START,
     data,
@@ -148,7 +148,7 @@ class MessageTextTests(SynchronousTestCase):
 
     @extended
     @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=1000))
-    @settings(max_examples=100, deadline=None)
+    @settings(max_examples=100)
     def test_percent_encoding_round_trips_up_to_the_length_limit(self, text: str) -> None:
         encoded = percent_encode(text)
         self.assertTrue(encoded.isascii() and (not encoded or encoded.decode().isprintable()))

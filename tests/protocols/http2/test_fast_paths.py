@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.protocols.client import (
     START,
     Responses,
@@ -41,7 +41,7 @@ from twistedetcd.protocols.http2.framing import (
 from twistedetcd.protocols.http2.hpack import encode
 from twistedetcd.protocols.http2.server import ServerConnection
 
-property_settings = settings(max_examples=100, deadline=None)
+property_settings = settings(max_examples=100)
 
 
 class ChunkingTests(SynchronousTestCase):
@@ -128,7 +128,7 @@ class FastPathTests(SynchronousTestCase):
     )
 
     @given(st.lists(frame_choices, max_size=12), st.sampled_from([None, 3]))
-    @settings(max_examples=300, deadline=None)
+    @settings(max_examples=300)
     def test_fast_path_reaches_the_same_state_as_the_general_path(
         self, script: list[bytes], streams_max: int | None
     ) -> None:
@@ -176,7 +176,7 @@ class RandomInputTests(SynchronousTestCase):
     )
 
     @given(st.lists(st.one_of(st.binary(max_size=60), near_frames, near_frames), max_size=20))
-    @settings(max_examples=300, deadline=None)
+    @settings(max_examples=300)
     def test_random_input_never_raises_or_exceeds_memory_limits(self, pieces: list[bytes]) -> None:
         server: Any = ServerConnection(tuple)
         server.receive(START)

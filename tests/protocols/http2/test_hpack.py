@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import hpack
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.protocols.http2.hpack import (
     Decoder,
@@ -23,7 +23,7 @@ texts = st.one_of(
 )
 names = st.one_of(st.sampled_from([b":path", b"te", b"content-type", b"token", b"n" * 200]), texts)
 header_lists = st.lists(st.tuples(names, texts), max_size=8)
-property_settings = settings(max_examples=150, deadline=None)
+property_settings = settings(max_examples=150)
 
 
 def fields(text: str) -> list[Header]:

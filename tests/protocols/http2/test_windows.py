@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from hypothesis import settings
-
 from tests.protocols.client import (
     Frame,
     Responses,
@@ -31,8 +29,6 @@ from twistedetcd.protocols.http2.framing import (
     ErrorCode,
 )
 from twistedetcd.protocols.http2.sending import BODY_BYTES_PER_TURN_MAX
-
-property_settings = settings(max_examples=100, deadline=None)
 
 
 class ReceivingWindowTests(Case):

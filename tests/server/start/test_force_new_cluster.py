@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from hypothesis import assume, example, given, settings
+from hypothesis import assume, example
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
@@ -189,7 +190,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         self.assertEqual([], after.learners)
 
     @extended
-    @settings(derandomize=True, deadline=None, max_examples=200)
+    @settings(derandomize=True, max_examples=200)
     @given(
         st.sampled_from(
             [INITIAL_MEMBERS[:1], INITIAL_MEMBERS[:2], INITIAL_MEMBERS, [member(1, learner=True), member(2)]]
