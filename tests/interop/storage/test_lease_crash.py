@@ -1,4 +1,4 @@
-"""A member is killed while clients hold leases: none expires early or late, and no key outlives its lease."""
+"""A member is killed while clients hold leases: each expires, none early, and no key outlives its lease."""
 
 from __future__ import annotations
 
