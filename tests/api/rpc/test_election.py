@@ -181,6 +181,29 @@ class ObserveTests(ElectionCase):
         self.member.watches.publish()
         self.assertEqual([(b"n/1", b"one", 3), (b"n/1", b"uno", 5)], self.observed(call))
 
+    def assert_burst_reaches_observers_in_slices(self) -> None:
+        observer_count, value_count = 30, 100
+        self.grant(1)
+        self.campaign(1)
+        calls = [self.observe() for _ in range(observer_count)]
+        for call in calls:
+            self.observed(call)
+        for _ in range(value_count):
+            self.member.store.put(b"n/1", b"value")
+        self.member.watches.publish()
+        counts = [sum(len(call.messages()) for call in calls)]
+        for _ in self.member.watches.work():
+            counts.append(sum(len(call.messages()) for call in calls))
+        self.assertEqual(observer_count * value_count, sum(counts))
+        self.assertLess(max(counts), sum(counts) / 2)
+
+    def test_backlog_reaches_observers_in_slices(self) -> None:
+        self.assert_burst_reaches_observers_in_slices()
+
+    def test_history_reaches_lagging_observers_in_slices(self) -> None:
+        self.patch(watch, "UNPUBLISHED_REVISIONS_MAX", 1)
+        self.assert_burst_reaches_observers_in_slices()
+
     def test_observe_response_has_a_complete_header(self) -> None:
         self.grant(1)
         self.campaign(1)

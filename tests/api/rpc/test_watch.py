@@ -601,3 +601,44 @@ class RequireLeaderTests(WatchCase):
             streams.has_leader = lambda: True
             self.running.pump(1.5)
         self.assertIsNone(watcher.fake.status)
+
+
+class SplitTests(WatchCase):
+    """Another key causes a backlog, in which the watched key changes at revisions 3 and 5."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(mvcc_watch, "EVENT_DELIVERIES_PER_SLICE", 1)
+        self.watcher.create()
+
+    def receive_backlog(self) -> list[tuple[int, int, list[int]]]:
+        """Return the watch ID, the header's revision and the events' revisions of each response."""
+        for key in (b"busy", b"a", b"busy", b"a", b"busy"):
+            self.member.store.put(key, b"")
+        self.member.watches.publish()
+        responses = self.watcher.received()
+        self.watcher.open()
+        return [
+            (response.watch_id, response.header.revision, [revision for *_, revision in events(response)])
+            for response in responses + self.watcher.received()
+            if response.events
+        ]
+
+    def test_quiet_watches_get_one_response_per_revision(self) -> None:
+        self.watcher.create()
+        self.assertEqual([(0, 3, [3]), (1, 3, [3]), (0, 5, [5]), (1, 5, [5])], self.receive_backlog())
+
+    def test_client_that_is_behind_gets_one_response(self) -> None:
+        self.watcher.open(0)
+        self.watcher.progress()
+        self.assertEqual([(0, 5, [3, 5])], self.receive_backlog())
+
+    def test_split_never_overfills_the_buffer_of_the_stream(self) -> None:
+        self.patch(module, "UNREAD_EVENT_BYTES_MAX", 50)
+        self.assertEqual([(0, 5, [3, 5])], self.receive_backlog())
+
+    def test_in_process_client_gets_one_response(self) -> None:
+        self.patch(module, "is_remote", lambda call: False)
+        self.watcher = Watcher(self)
+        self.watcher.create()
+        self.assertEqual([(0, 5, [3, 5])], self.receive_backlog())

@@ -109,6 +109,9 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_revision_skipped_in_a_merged_response": Caught(
         (Rule.RELIABLE,), ("kill",), (14, 19, 20, 2, 7), seconds=10.0
     ),
+    "detects_revision_skipped_in_a_split_batch": Caught(
+        (Rule.RELIABLE,), ("kill",), (20, 14, 19, 2, 7), seconds=10.0
+    ),
     "detects_watch_header_ahead_of_its_events": Caught(
         (Rule.RESUMABLE_BY_HEADER,), ("kill",), (6, 3, 7, 10), seconds=10.0
     ),
@@ -337,6 +340,11 @@ class MutationTests(SynchronousTestCase):
             add(merge, {group: batch for group, batch in additions.items() if group.end == b""}, change_count)
 
         self.patch(RevisionMerge, "add", skip_for_clients)
+        self.assert_caught()
+
+    def test_detects_revision_skipped_in_a_split_batch(self) -> None:
+        encode_parts = WatchAPI.encode_parts
+        self.patch(WatchAPI, "encode_parts", lambda api, encoded: encode_parts(api, encoded)[1:])
         self.assert_caught()
 
     def test_detects_watch_header_ahead_of_its_events(self) -> None:
