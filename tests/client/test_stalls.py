@@ -179,13 +179,44 @@ class WriteOrderTests(StallCase):
         self.response_of(first)
         self.assertEqual([1], self.applied)
 
-    def test_write_on_the_spare_closes_a_suspended_connection_that_holds_only_cancelled_calls(self):
-        self.stall(None)
-        _, suspended = self.channel.balancer.pick_connection(())
+    def cancel_put(self, number):
+        put = self.put(number)
+        put.cancel()
+        self.failureResultOf(put, CancelledError)
+
+    def test_cancelled_write_on_an_idle_connection_neither_delays_nor_undoes_a_later_write(self):
+        for members in ((1,), (1, 2, 3)):
+            self.applied.clear()
+            self.stall(9, members)
+            self.cancel_put(1)
+            self.clock.advance(6.5)
+            self.response_of(self.put(2), 0.1)
+            self.clock.advance(2)
+            self.assertEqual([2], self.applied, members)
+
+    def test_write_waits_for_a_cancelled_write_on_a_connection_with_other_calls(self):
+        self.stall(9)
+        self.call(RANGE_PATH)
+        self.cancel_put(1)
         self.clock.advance(6.5)
-        self.assertNoResult(suspended.lost)
-        self.response_of(self.put(1), 0.1)
-        self.successResultOf(suspended.lost)
+        self.response_of(self.put(2), 2)
+        self.assertEqual([1, 2], self.applied)
+
+    def test_cancelled_write_is_forgotten_once_the_server_has_sent_something(self):
+        self.channel = self.open(1)
+        self.response_of(self.call(RANGE_PATH))
+        _, connection = self.channel.balancer.pick_connection(())
+        self.cancel_put(1)
+        self.response_of(self.call(RANGE_PATH))
+        self.assertFalse(connection.has_abandoned_write)
+
+    def test_spare_that_is_lost_during_the_suspension_is_replaced(self):
+        self.stall(None)
+        self.clock.advance(6.5)
+        _, spare = self.channel.balancer.pick_connection(())
+        spare.close()
+        self.clock.advance(2)
+        self.assertEqual(2, self.connection_count())
 
     def test_write_to_several_endpoints_does_not_wait(self):
         self.stall(9, members=(1, 2))

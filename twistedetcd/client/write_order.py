@@ -7,6 +7,9 @@ on the spare would overtake the stalled writes: all would succeed, and an older 
 
 So a write takes the connection of the writes in flight, and waits while that connection is suspended.  It
 does not wait for a connection that is merely full, because a proxy's stream limit would then slow all writes.
+
+A write that its caller has abandoned can still arrive, and undo a later write.  So it counts as in flight
+until the server sends something.  A suspended connection without calls is closed instead of awaited.
 """
 
 from __future__ import annotations
@@ -33,16 +36,18 @@ class WriteOrder:
         if path not in _QUEUEING_PATHS:
             self._write_counts[connection] += 1
 
-    def on_write_ended(self, connection: Connection, path: str) -> None:
-        """Record that a write has succeeded or failed."""
+    def on_write_ended(self, connection: Connection, path: str, was_abandoned: bool) -> None:
+        """Record that a write has ended.  ``was_abandoned`` means that it was cancelled or has timed out."""
         if path not in _QUEUEING_PATHS:
+            if was_abandoned:
+                connection.on_write_abandoned()
             self._write_counts[connection] -= 1
             if not self._write_counts[connection]:
                 del self._write_counts[connection]
 
     def allowed_connections(self, connections: Sequence[Connection]) -> Sequence[Connection]:
         """Return those of an endpoint's connections that the next write may take."""
-        writing = [connection for connection in connections if connection in self._write_counts]
-        if any(connection.is_suspended for connection in writing):
+        writing = [one for one in connections if one in self._write_counts or one.has_abandoned_write]
+        if any(connection.is_suspended and connection.has_calls for connection in writing):
             return ()
         return [connection for connection in writing if connection.can_open_stream] or connections
