@@ -114,6 +114,18 @@ class LookUpTests(ResolverCase):
         for _ in range(2):
             self.failureResultOf(names.look_up("m6"), DNSLookupError)
 
+    def test_name_keeps_its_last_addresses_while_threads_are_refused(self) -> None:
+        is_refused = iter([False, True])
+
+        def run(work: Callable[[], None]) -> None:
+            if next(is_refused):
+                raise RuntimeError("can't start new thread")
+            work()
+
+        names = HostResolver(self.reactor, getaddrinfo, run)
+        addresses = self.successResultOf(names.look_up("m6"))
+        self.assertEqual(addresses, self.successResultOf(names.look_up("m6")))
+
     def test_lookups_run_in_daemon_threads(self) -> None:
         seen: list[bool] = []
         done = threading.Event()

@@ -59,6 +59,8 @@ class HostResolver:
     """
     A hostname resolver.  Concurrent requests for the same name share one lookup.
 
+    While the system refuses threads, a name keeps the addresses of its last successful lookup.
+
     Args:
         reactor: Results are delivered in this reactor's thread.
         getaddrinfo: The blocking resolver, as in `socket`.
@@ -76,6 +78,7 @@ class HostResolver:
         self._getaddrinfo: Callable[..., Any] = getaddrinfo or socket.getaddrinfo
         self._run_in_thread = run
         self._waiters_by_host: dict[str, list[Deferred[Sequence[str]]]] = {}
+        self._last_addresses_by_host: dict[str, Sequence[str]] = {}
 
     def look_up(self, host: str) -> Deferred[Sequence[str]]:
         """
@@ -98,7 +101,8 @@ class HostResolver:
             try:
                 self._run_in_thread(lambda: self._resolve_host_blocking(host))
             except RuntimeError as error:
-                self._on_resolved(host, Failure(DNSLookupError(str(error))))
+                last_addresses = self._last_addresses_by_host.get(host)
+                self._on_resolved(host, last_addresses or Failure(DNSLookupError(str(error))))
         return waiter
 
     def _resolve_host_blocking(self, host: str) -> None:
@@ -112,6 +116,8 @@ class HostResolver:
         self._reactor.callFromThread(self._on_resolved, host, result)
 
     def _on_resolved(self, host: str, result: Sequence[str] | Failure) -> None:
+        if not isinstance(result, Failure):
+            self._last_addresses_by_host[host] = result
         for waiter in self._waiters_by_host.pop(host):
             waiter.callback(result)  # a Failure runs the errbacks
 
