@@ -113,8 +113,9 @@ def _load_yaml(path: str, read_file: ReadFileFunction, warnings: list[str]) -> A
         else:
             warnings.append(f"the config file {path} is empty")
     except yaml.YAMLError as error:
-        # After a Unicode space, the parser fails only at a later line.
-        problem = unicode_space or _describe_yaml_error(error, text)
+        problem = _describe_yaml_error(error, text)
+        if unicode_space:  # The parser then fails only at a later line, but the space may also be harmless.
+            problem = f"{unicode_space}; if the error remains, see {problem}"
         raise ConfigError(f"the config file {path} is not valid YAML: {problem}") from error
     except RecursionError as error:
         raise ConfigError(f"the config file {path} is not valid YAML: it is nested too deep") from error
