@@ -15,7 +15,7 @@ from twistedetcd.api.rpc import watch as module
 from twistedetcd.api.rpc.watch import WatchOptions
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, StoppedError
-from twistedetcd.mvcc import catchup
+from twistedetcd.mvcc import catchup, watch_merge
 from twistedetcd.mvcc import watch as mvcc_watch
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
@@ -635,6 +635,10 @@ class SplitTests(WatchCase):
 
     def test_split_never_overfills_the_buffer_of_the_stream(self) -> None:
         self.patch(module, "UNREAD_EVENT_BYTES_MAX", 50)
+        self.assertEqual([(0, 5, [3, 5])], self.receive_backlog())
+
+    def test_remote_stream_that_is_not_grpc_pays_for_its_conversion(self) -> None:
+        self.patch(watch_merge, "SPLIT_COST_MAX", 3 * watch_merge.CODING_COST)  # enough for a gRPC watch
         self.assertEqual([(0, 5, [3, 5])], self.receive_backlog())
 
     def test_in_process_client_gets_one_response(self) -> None:
