@@ -27,7 +27,7 @@ from twistedetcd.protocols.http2.hpack import encode
 TIMEOUT_SECONDS = 1
 TICK_SECONDS = 0.005
 RESPONSE_WINDOW_BYTES = 1 << 20
-"""With 16 MiB or more, a member would take these clients for its own, and keep its largest window."""
+"""With 4 MiB or more, a member would keep its largest window, which it does not for Go's client."""
 _KEY_FORMAT = b"flood/%012d"
 _TEMPLATE_KEY = _KEY_FORMAT % 0
 _TEMPLATE = TxnRequest(

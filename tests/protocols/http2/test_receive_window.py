@@ -109,6 +109,12 @@ class ConnectionTests(Case):
         self.assertEqual(16 * MIB, self.available_bytes)
         self.assertEqual(16 * MIB, self.send_until_refill(60))
 
+    def test_client_keeps_the_largest_window_only_if_its_own_is_as_large_as_grpcios(self):
+        for own_bytes, expected_bytes in ((4 * MIB, 16 * MIB), (4 * MIB - 1, 256 * KIB)):
+            self.setUp()
+            self.send(window(0, own_bytes - DEFAULT_WINDOW_BYTES))
+            self.assertEqual(expected_bytes, self.available_bytes)
+
     def test_client_that_opens_its_window_later_does_not_get_the_largest(self):
         """Go's client does that once it has received large responses."""
         self.send_request()

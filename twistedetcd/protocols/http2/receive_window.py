@@ -14,6 +14,13 @@ from twistedetcd.protocols.http2.framing import CONNECTION_RECEIVE_WINDOW, REQUE
 
 SMALL_WINDOW_BYTES = 2 * REQUEST_WINDOW_BYTES
 """At least half of the window is always open, so a single request can always use its stream's window."""
+PYTHON_CLIENT_WINDOW_BYTES_MIN = 1 << 22
+"""
+A client that opens its own window this far before its first request keeps the largest window.
+
+grpcio opens 4 MiB, and every release of our client 16 MiB.  Both send unawaited writes in order, unless the
+window blocks them.  Go's client opens less, and its concurrent calls have no order to keep.
+"""
 SHRINK_ABOVE_SECONDS = 0.6
 """If half of the window takes longer to read, a request can wait in the socket for well over a second."""
 GROW_BELOW_SECONDS = 0.2

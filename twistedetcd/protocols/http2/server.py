@@ -38,6 +38,7 @@ from twistedetcd.protocols.http2.framing import (
     unpack_frame_header,
 )
 from twistedetcd.protocols.http2.keepalive import PingStrikes
+from twistedetcd.protocols.http2.receive_window import PYTHON_CLIENT_WINDOW_BYTES_MIN
 from twistedetcd.protocols.http2.requests import HeaderListParser, PerCallHeaderParser, RequestHeaderReader
 
 # Module globals avoid an enum attribute lookup on the hot path.
@@ -123,9 +124,7 @@ class ServerConnection(BaseConnection):
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         super()._on_window_update(flags, stream_id, payload, events)
-        # Every release of our client opens its own window this far before its first request.  If our window
-        # blocked that client, it would send its waiting writes in rotation, and so out of order.
-        if not self._highest_stream_id and self.send_window >= CONNECTION_RECEIVE_WINDOW:
+        if not self._highest_stream_id and self.send_window >= PYTHON_CLIENT_WINDOW_BYTES_MIN:
             self._receive_window.keep_largest()
             self._refill_window()
 
