@@ -1,10 +1,11 @@
 """Busy connections share the time of a turn."""
 
-from tests.protocols.client import reset
+from tests.protocols.client import data, headers, message, request, reset
 from tests.protocols.portcase import ECHO, Case
 from twistedetcd.protocols.grpc.server import Method
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.input_policy import InputPolicy
+from twistedetcd.protocols.input_share import is_busy_read
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.util.turn_share import SHARE_SECONDS, TurnShare
 
@@ -94,6 +95,25 @@ class InputShareTests(Case):
         self.start_clients(8, 0)
         self.clients[1].dataReceived(b"".join(self.call(stream) + reset(stream) for stream in (1, 3, 5, 7)))
         self.assertEqual([0, 1], self.paused())
+
+    def test_read_is_busy_with_four_calls_or_with_two_large_requests(self):
+        for size_bytes, call_count, unfinished_count, is_busy in (
+            (1000, 4, 0, True),
+            (16_383, 3, 1, False),
+            (16_384, 2, 0, True),
+            (16_384, 1, 1, True),
+            (65_536, 1, 0, False),
+            (65_536, 0, 1, False),
+        ):
+            read = (size_bytes, call_count, unfinished_count)
+            self.assertEqual(is_busy, is_busy_read(*read), read)
+
+    def test_connection_pauses_only_with_its_second_large_request(self):
+        self.start_clients(8, 0)
+        first_frame = message(bytes(50_000))[:16_384]
+        for stream, paused in ((1, [0]), (3, [0, 1])):
+            self.clients[1].dataReceived(headers(stream, request()) + data(stream, first_frame, end=False))
+            self.assertEqual(paused, self.paused())
 
     def test_closed_connection_leaves_the_rotation(self):
         self.start_clients(8)

@@ -15,7 +15,7 @@ from zope.interface import implementer
 from twistedetcd.protocols.grpc import web
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, PingStrikes
-from twistedetcd.protocols.input_share import BUSY_READ_CALLS_MIN
+from twistedetcd.protocols.input_share import is_busy_read
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
@@ -117,7 +117,8 @@ class GRPCProtocol(Protocol):
         else:
             if self.grpc.pending_unary_call_count > CALLS_IN_FLIGHT_MAX:
                 self._pause_reading()
-            if calls + self.grpc.skipped_call_count >= BUSY_READ_CALLS_MIN:
+            unfinished_count = self.grpc.request_buffers.unfinished_count
+            if is_busy_read(len(data), calls + self.grpc.skipped_call_count, unfinished_count):
                 self._on_busy_read(self._clock.seconds() - now)
         self._turn_scheduler.received(self, calls)
 

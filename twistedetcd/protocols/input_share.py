@@ -14,9 +14,26 @@ from twisted.internet.defer import Deferred
 from twistedetcd.util.turn_share import TurnShare
 
 BUSY_READ_CALLS_MIN = 4
-"""A read with fewer calls neither spends the share nor waits for it, so that quiet clients go ahead."""
+"""A quiet client may make a few calls at once, such as a get, a put and a lease's grant."""
+LARGE_READ_BYTES_MIN = 16 * 1024
+"""TLS delivers at most twice this much at once, which holds few calls even in a flood if they are large."""
 READS_AVERAGED = 5
 """The estimate of a read follows about this many, so that it adapts within the first turn of a flood."""
+
+
+def is_busy_read(size_bytes: int, call_count: int, unfinished_count: int) -> bool:
+    """
+    Return whether a read spends the share, and may have to wait for it.  Quiet clients do neither.
+
+    Args:
+        size_bytes: The size of the read.
+        call_count: The unary requests that the read has completed.
+        unfinished_count: The connection's requests of which only a part has arrived.
+    """
+    if call_count >= BUSY_READ_CALLS_MIN:
+        return True
+    # A single large request would time out if each of its reads waited for a rotation.
+    return size_bytes >= LARGE_READ_BYTES_MIN and call_count + unfinished_count > 1
 
 
 class InputShare:
