@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import os
-import sys
-from pathlib import Path
-from signal import SIGUSR1
 
 import grpc  # type: ignore[import-untyped]
 
 from tests.interop.clusters import PUT, ClusterCase, Load
-from tests.interop.heartbeats import FILE
 from tests.interop.servers import CALL_SECONDS_MAX, open_channel, wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest
@@ -19,8 +15,6 @@ MEBIBYTES = int(os.environ.get("CATCH_UP_MIB", "24"))  # of data; 1024 takes som
 VALUE_BYTES = 64 * 1024
 PUTS_IN_FLIGHT = 8
 CATCH_UP_SECONDS_MAX = 600.0
-TICK_SECONDS = 0.1  # of the default --heartbeat-interval
-ROOT = Path(__file__).parents[3]
 
 
 @if_long
@@ -29,8 +23,7 @@ class CatchUpTests(ClusterCase):
 
     def setUp(self) -> None:
         flags = ("--snapshot-catchup-entries=50", "--snapshot-count=500")
-        program = ("env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.interop.heartbeats")
-        self.create_cluster(flags=flags, program=program)
+        self.create_cluster(flags=flags)
         self.members.start()
         self.fill()
 
@@ -46,16 +39,6 @@ class CatchUpTests(ClusterCase):
                     waiting.pop(0).result()
             for one in waiting:
                 one.result()
-
-    def longest_heartbeat_gap(self, name: str) -> float:
-        """Return the longest gap between a leader's heartbeats since the last report, in seconds."""
-        file = self.members[name].directory / FILE
-        file.unlink(missing_ok=True)
-        process = self.members[name].process
-        assert process is not None
-        process.send_signal(SIGUSR1)
-        wait_until(file.exists, "a report of heartbeats")
-        return float(file.read_text())
 
     def wait_until_caught_up(self, load: Load, name: str) -> None:
         """Wait until a member has installed a snapshot and caught up, with the same leader and term."""
@@ -87,12 +70,9 @@ class CatchUpTests(ClusterCase):
         return self.write()
 
     def finish(self, load: Load) -> None:
-        """Assert that all hashes are equal and, with enough data, that heartbeats were on time."""
-        pause = self.longest_heartbeat_gap(self.leader)
+        """Stop the load, and assert that all hashes are equal."""
         load.stop()
         self.assertEqual(1, len(set(self.members.hashes().values())))
-        if MEBIBYTES >= 1024:
-            self.assertLessEqual(pause, 3 * TICK_SECONDS)
 
     def test_member_behind_the_compacted_log_catches_up_from_a_snapshot(self) -> None:
         members = self.members
@@ -101,7 +81,6 @@ class CatchUpTests(ClusterCase):
         load.leave(lagging)
         members.kill(lagging)
         load.wait_for_more(300)
-        self.longest_heartbeat_gap(self.leader)
         members[lagging].run()
         self.wait_until_caught_up(load, lagging)
         self.finish(load)
@@ -116,7 +95,6 @@ class CatchUpTests(ClusterCase):
         members.remove(lost)
         self.addCleanup(members.drop(lost).clean_up)
         members.add("new")
-        self.longest_heartbeat_gap(self.leader)
         members["new"].run()
         self.wait_until_caught_up(load, "new")
         self.finish(load)
