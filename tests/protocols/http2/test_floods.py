@@ -106,6 +106,15 @@ class FloodTests(Case):
         self.assertEqual({}, self.server.streams)
 
     @extended
+    def test_resets_of_requests_that_the_window_held_back_have_a_larger_allowance(self) -> None:
+        """Flow control blocks only the body, so a call that times out in its client sends the rest."""
+        self.assertGreaterEqual(floods.BODILESS_RESET_LIMIT.burst, 10 * floods.STREAM_RESET_LIMIT.burst)
+        self.flood(
+            floods.BODILESS_RESET_LIMIT,
+            lambda number: headers(2 * number + 1, request()) + reset(2 * number + 1),
+        )
+
+    @extended
     def test_resets_after_response_headers_are_not_rate_limited(self) -> None:
         """Clients cancel watches this way."""
         for number in range(floods.STREAM_RESET_LIMIT.burst + 10):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
+from twistedetcd.protocols.http2.framing import STREAMS_MAX, ConnectionFaultError, ErrorCode
 
 
 class FloodRateLimit(NamedTuple):
@@ -30,6 +30,9 @@ class FloodRateLimit(NamedTuple):
 # Limits the rapid reset attack, CVE-2023-44487.  A client may cancel all its requests at once when a deadline
 # passes, hence the large burst.
 STREAM_RESET_LIMIT = FloodRateLimit("streams reset before their response", 10_000, 1000)
+# Flow control holds back a request's body, but not its headers.  So each call that times out while it waits
+# in its client arrives as such a reset, which has started no work.
+BODILESS_RESET_LIMIT = FloodRateLimit("streams reset before their body", STREAMS_MAX, 20_000)
 STREAM_ERROR_LIMIT = FloodRateLimit("stream errors", 1000, 100)  # includes provoked resets, CVE-2025-8671
 # Such streams are normal until the client sees our SETTINGS.
 REFUSED_STREAM_LIMIT = FloodRateLimit("streams above the limit", 10_000, 1000)
