@@ -131,7 +131,9 @@ class MigrationTests(CtlCase):
             return response
 
         self.patch(migration, "call_rpc_on_endpoint", call_rpc_on_endpoint)
-        self.assertIn("FAIL: the hashes differ", self.run_line("check migration").output)
+        self.assertIn(
+            "FAIL: the hashes differ: save the data of both sides", self.run_line("check migration").output
+        )
 
     def test_migration_check_advises_migrating_a_follower_before_the_leader(self):
         self.pretend_etcd("3.6.17")

@@ -301,7 +301,10 @@ async def _compare_voter_hashes(ctl: Invocation, survey: ClusterMigrationReport)
         names[response.hash].append(name)
     ctl.output.write_lines(f"Hash at revision {revision}: {one} on {', '.join(names[one])}" for one in names)
     if len(names) > 1:
-        survey.problems.append("the hashes differ: replace the members that disagree with the majority")
+        survey.problems.append(
+            "the hashes differ: save the data of both sides before you replace a member, because the "
+            "majority need not be right"
+        )
 
 
 async def _check_auth_compatibility(ctl: Invocation, survey: ClusterMigrationReport) -> None:

@@ -37,7 +37,8 @@ def alarm_warnings(alarms: Alarms) -> Iterator[MemberWarning]:
         step = (
             "Delete keys and compact, or raise --quota-backend-bytes"
             if alarm.alarm == NOSPACE
-            else "Find the member whose store has diverged, and replace it"
+            else "Save the data of both sides before you replace a member, because the majority need not be "
+            'right, and follow "The members disagree" in docs/emergencies.md'
         )
         message = f"{cause} {step}; then run `twistedetcdctl alarm disarm` if the alarm stays."
         yield MemberWarning(WarningKind.ALARM, message, subject=cause)
