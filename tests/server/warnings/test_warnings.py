@@ -7,7 +7,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.server.harness import MemberHarness
 from tests.tiers import extended
+from twistedetcd.pb.rpc_pb2 import CORRUPT
 from twistedetcd.server.space.quota_warning import quota_warnings
 from twistedetcd.server.space.usage import QuotaUsage
 from twistedetcd.server.warning_list import (
@@ -17,7 +19,8 @@ from twistedetcd.server.warning_list import (
     WarningKind,
     WarningList,
 )
-from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
+from twistedetcd.server.warnings.conditions import alarm_warnings, descriptor_warnings, rival_warnings
+from twistedetcd.server.warnings.quorum import is_stale
 from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
 
 
@@ -118,3 +121,24 @@ class SamplerTests(SynchronousTestCase):
         self.clock.advance(SAMPLE_SECONDS)
         self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
         self.assertEqual((2, "first"), (len(self.jobs), self.sampler.latest))
+
+
+class AlarmAdviceTests(SynchronousTestCase):
+    def test_corrupt_alarm_says_to_save_both_sides_before_a_replacement(self):
+        member = MemberHarness().start().member
+        member.alarms.activate(CORRUPT, member.identity.id)
+        [warning] = alarm_warnings(member.alarms)
+        self.assertIn("Save the data of both sides before you replace a member", warning.message)
+
+
+class StaleVoterPolicyTests(SynchronousTestCase):
+    def test_voter_is_stale_if_it_runs_and_lags_and_no_other_warning_names_it(self):
+        for voter_count, is_lagging, disconnected_seconds, expected in (
+            (5, True, 0, True),
+            (5, True, 29, True),
+            (5, True, 30, False),
+            (5, False, 0, False),
+            (4, True, 0, False),
+        ):
+            case = voter_count, is_lagging, disconnected_seconds
+            self.assertEqual(expected, is_stale(*case), case)

@@ -1,8 +1,9 @@
-"""The warnings that one more failure would lose the quorum, and that no quorum acknowledges writes."""
+"""The warnings of voters that fail to replicate: too few remain, one is stale, or no write commits."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from math import inf
 
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.members import Cluster
@@ -13,9 +14,24 @@ from twistedetcd.server.warning_list import MemberWarning, WarningKind
 ABSENCE_SECONDS_MIN = 45.0
 """Longer than a restart or a promotion takes, and short enough for a warning within a minute."""
 FAULT_TOLERANT_VOTERS_MIN = 3
+STALE_WARNING_VOTERS_MIN = 5
+"""With fewer voters, one that stays behind leaves no fault tolerance, and that warning names it."""
+RECONNECTION_SECONDS_MAX = 30.0
+"""
+How long a disconnected voter still counts as running, because a link that drops large packets often breaks.
+
+It is less than `ABSENCE_SECONDS_MIN`, so that a voter that has stopped is never called stale.
+"""
+STALE_SUBJECT_PREFIX = "stale "
 STUCK_SECONDS_MIN = 45.0
 """Far longer than a commit takes on a slow disk or link, and short enough for a warning within a minute."""
 STUCK_SUBJECT_PREFIX = "no commit after "
+
+
+def is_stale(voter_count: int, is_lagging: bool, disconnected_seconds: float) -> bool:
+    """Return whether a voter serves old data in a cluster that could still lose another voter."""
+    is_running = disconnected_seconds < RECONNECTION_SECONDS_MAX
+    return voter_count >= STALE_WARNING_VOTERS_MIN and is_lagging and is_running
 
 
 class FaultToleranceCheck:
@@ -25,22 +41,34 @@ class FaultToleranceCheck:
     Each voter's absence is timed separately, so that a rolling restart does not add up to one long absence.
     A voter that lacks entries which were committed at the previous poll is absent too: if another one failed,
     writes would wait for it. Only the leader knows which entries a voter has.
+
+    A voter that runs, but stays behind, gets a warning even if the quorum can spare it, because its own
+    clients read old data.
     """
 
     def __init__(self, now: Callable[[], float], cluster: Cluster, peers: Peers, raft: RawNode) -> None:
         self._now, self._cluster, self._peers, self._raft = now, cluster, peers, raft
         self._previous_commit_index = 0
         self._absent_since: dict[int, float] = {}
+        self._connected_at: dict[int, float] = {}
 
     def __call__(self) -> Iterator[MemberWarning]:
         now, voters, peers = self._now(), self._cluster.voters, self._peers
         disconnected = {
             one.id for one in voters if one.id != peers.member_id and not peers.is_connected(one.id)
         }
+        lagging_ids = self._poll_lagging_ids()
         self._absent_since = {
-            member_id: self._absent_since.get(member_id, now)
-            for member_id in disconnected | self._poll_lagging_ids()
+            member_id: self._absent_since.get(member_id, now) for member_id in disconnected | lagging_ids
         }
+        self._connected_at = {
+            one.id: self._connected_at.get(one.id, -inf) if one.id in disconnected else now for one in voters
+        }
+        for voter in voters:
+            # The leader applies what the others have committed, even if its own WAL is behind.
+            is_lagging = voter.id in lagging_ids and voter.id != peers.member_id
+            if is_stale(len(voters), is_lagging, now - self._connected_at[voter.id]):
+                yield _stale_voter_warning(voter)
         if len(self._cluster.members) < FAULT_TOLERANT_VOTERS_MIN:
             return
         if len(voters) < FAULT_TOLERANT_VOTERS_MIN:
@@ -74,6 +102,17 @@ class FaultToleranceCheck:
         return {
             member_id for member_id, one in self._raft.status().progress.items() if one.match < required_index
         }
+
+
+def _stale_voter_warning(voter: Member) -> MemberWarning:
+    name = _join_names([voter])
+    return MemberWarning(
+        WarningKind.FAULT_TOLERANCE,
+        f"Watches and serializable reads on {name} return old data, because {name} stays behind the leader. "
+        f"Unless it is catching up, check the disk, CPU and network of {name}, including the MTU.",
+        subject=f"{STALE_SUBJECT_PREFIX}{voter.id:x}",
+        delay_seconds=ABSENCE_SECONDS_MIN,
+    )
 
 
 def stuck_write_warnings(cluster: Cluster, raft: RawNode) -> Iterator[MemberWarning]:
