@@ -24,11 +24,13 @@ from twistedetcd.api.metrics.calls import CallCounterKey
 from twistedetcd.api.metrics.certificates import CertificateMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
+from twistedetcd.api.metrics.rejections import RejectedClientsCollector
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import ILogObservatory, PeerStatistics
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.counting import CallTotals
+from twistedetcd.protocols.rejections import RejectedClients
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.util.log_buffer import dropped_line_counts
 from twistedetcd.util.statistics import disk_latency_histogram
@@ -96,12 +98,10 @@ def scrape() -> str:
     status = SimpleNamespace(last_success_time=0, last_snapshot_time=0, lag_seconds=0, failures=0)
     backups = BackupMetricsCollector(SimpleNamespace(status=lambda: status, is_encrypted=False))
     certificates = CertificateMetricsCollector(lambda: {"cert-file": 0})
+    rejections = RejectedClientsCollector(RejectedClients(running.clock))
+    collectors = probes, latency, backups, certificates, rejections, DroppedLogLinesCollector()
     with patch.dict(dropped_line_counts, stderr=1):
-        return (
-            Metrics(member, calls, (), probes, latency, backups, certificates, DroppedLogLinesCollector())
-            .text()
-            .decode()
-        )
+        return Metrics(member, calls, (), *collectors).text().decode()
 
 
 def describe_metrics() -> dict[str, Description]:

@@ -16,6 +16,7 @@ from twistedetcd.protocols.grpc import web
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, PingStrikes
 from twistedetcd.protocols.input_share import is_busy_read
+from twistedetcd.protocols.rejections import Rejection
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
@@ -87,6 +88,9 @@ class GRPCProtocol(Protocol):
             self._selected_write_method = self._write_to_transport_buffer
         disable_nagle(self.transport)
         self.grpc.peer = self.transport.getPeer()
+        self.grpc.http2.on_invalid_request = partial(
+            self._port_factory.rejected_clients.record_request, Rejection.PROTOCOL, self.grpc.peer
+        )
         if ISSLTransport.providedBy(self.transport):
             if self._port_factory.http is not None:
                 self._ping_strikes.limit_only_floods()

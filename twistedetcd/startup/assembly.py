@@ -814,7 +814,9 @@ class MemberAssembly:
         if self._config.log_level == "debug":
             links.append(Audit(in_debug_log, identity, host.wall_clock, host.clock.seconds))
         if per_second:
-            links.append(UserLimits(per_second, identity, host.clock.seconds))
+            links.append(
+                UserLimits(per_second, identity, host.clock.seconds, self._overload_rejections.refuse)
+            )
         return links
 
     def _stop_on_corruption(self, failure: Failure) -> None:

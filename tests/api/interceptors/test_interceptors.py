@@ -306,6 +306,17 @@ class LoginLimitTests(GuardCase):
         self.assertTrue(self.admits_login("ann"))
         self.assertIsNone(self.start(KV + "Range", b"ann").status)
 
+    def test_each_refused_call_stream_and_login_is_counted(self) -> None:
+        refusals: list[str] = []
+        self.serve(UserLimits(1, self.identity, self.running.clock.seconds, refusals.append))
+        self.start(KV + "Range", b"ann")
+        self.assertTrue(self.admits_login("ann"))
+        self.assertEqual([], refusals)
+        self.start(KV + "Range", b"ann")
+        self.start("/etcdserverpb.Watch/Watch", b"ann")
+        self.assertFalse(self.admits_login("ann"))
+        self.assertEqual(["user_rate"] * 3, refusals)
+
     def test_retried_login_blocks_no_other_name(self) -> None:
         self.assertEqual(1, sum(self.admits_login("ann") for _ in range(100)))
         self.assertTrue(self.admits_login("root"))

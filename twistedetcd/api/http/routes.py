@@ -28,6 +28,7 @@ from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http1.request import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
 from twistedetcd.protocols.http1.request import RequestBodyPolicy
 from twistedetcd.protocols.http1.site import BodyLimitingSite
+from twistedetcd.protocols.rejections import RejectedClients
 from twistedetcd.server.auto.messages import Responder
 from twistedetcd.server.member import EtcdServer
 
@@ -125,6 +126,7 @@ def site(
     collectors: Sequence[Collector] = (),
     application_resources: Mapping[bytes, IResource] = MappingProxyType({}),
     body_bytes_max: int = IGNORED_BODY_BYTES_MAX,
+    rejected_clients: RejectedClients | None = None,
 ) -> Site:
     """
     Build the client port's site: version, metrics, health, debug and JSON gateway endpoints.
@@ -152,17 +154,15 @@ def site(
             raise MemberError(f"HTTP endpoint {name.decode()!r} is built in; choose another path")
         root.putChild(name, page)
     if gateway is None:
-        return BodyLimitingSite(root, clock, RequestBodyPolicy(tuple(prefixes), body_bytes_max))
-    return BodyLimitingSite(
-        root,
-        clock,
-        RequestBodyPolicy(
+        bodies = RequestBodyPolicy(tuple(prefixes), body_bytes_max)
+    else:
+        bodies = RequestBodyPolicy(
             (_GATEWAY_PATH_PREFIX, *prefixes),
             max(gateway.body_bytes_max, body_bytes_max),
             gateway.is_client_streaming_path,
             "--max-request-bytes",
-        ),
-    )
+        )
+    return BodyLimitingSite(root, clock, bodies, rejected_clients)
 
 
 def metrics_site(
@@ -171,6 +171,7 @@ def metrics_site(
     counters: CallCounters | None = None,
     feature_gates: Sequence[str] = (),
     collectors: Sequence[Collector] = (),
+    rejected_clients: RejectedClients | None = None,
 ) -> Site:
     """Build the metrics and health site for ``--listen-metrics-urls``."""
     results = ProbeResultCollector()
@@ -178,7 +179,7 @@ def metrics_site(
         *probes(member, results),
         _MetricsPage(member, Metrics(member, counters, feature_gates, results, *collectors)),
     ]
-    return BodyLimitingSite(_RootResource(member, pages, None), clock)
+    return BodyLimitingSite(_RootResource(member, pages, None), clock, rejected_clients=rejected_clients)
 
 
 class _PeerRootResource(Resource):

@@ -20,6 +20,7 @@ from twistedetcd.protocols.http1.header_cache import (
 from twistedetcd.protocols.http1.headers import find_header_block, has_token
 from twistedetcd.protocols.http1.lifecycle import Lifecycle, PortConnections, State
 from twistedetcd.protocols.http1.request import BodyKind, encode_rejection
+from twistedetcd.protocols.rejections import Rejection
 from twistedetcd.protocols.writing import can_write_now, write_now
 from twistedetcd.util.twisted_private import drop_body_decoder
 
@@ -107,8 +108,14 @@ class Channel(HTTPChannel):
         """Reject a request whose headers are too large."""
         if not self.lifecycle.is_ending:
             message = f"request headers are larger than the limit of {HEADER_BYTES_MAX} bytes"
+            self.record_rejection(Rejection.PROTOCOL, message)
             self.write(encode_rejection(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, message))
             self.lifecycle.on_rejection()
+
+    def record_rejection(self, reason: Rejection, error: str) -> None:
+        """Count and log that the current request is turned away because of its headers or its sender."""
+        if self.site.rejected_clients is not None:
+            self.site.rejected_clients.record_request(reason, self.transport.getPeer(), error)
 
     def checkPersistence(self, request: Any, version: bytes) -> bool:
         # Twisted reads only the first such header, and splits it at spaces.

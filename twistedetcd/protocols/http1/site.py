@@ -15,6 +15,7 @@ from twisted.web.server import Site
 from twistedetcd.protocols.http1.channel import Channel
 from twistedetcd.protocols.http1.header_cache import HeaderCache
 from twistedetcd.protocols.http1.request import Request, RequestBodyPolicy
+from twistedetcd.protocols.rejections import RejectedClients
 
 
 class BodyLimitingSite(Site):
@@ -25,6 +26,7 @@ class BodyLimitingSite(Site):
         root: The root resource.
         clock: Schedules timeouts.
         bodies: Selects the requests whose body is read; by default, none.
+        rejected_clients: Counts and logs the requests that are turned away, on a port for clients.
 
     Attributes:
         buffered_body_bytes: The total bytes buffered for incomplete bodies.
@@ -34,11 +36,18 @@ class BodyLimitingSite(Site):
     protocol = Channel  # type: ignore[assignment]
     requestFactory = Request
 
-    def __init__(self, root: Resource, clock: IReactorTime, bodies: RequestBodyPolicy | None = None) -> None:
+    def __init__(
+        self,
+        root: Resource,
+        clock: IReactorTime,
+        bodies: RequestBodyPolicy | None = None,
+        rejected_clients: RejectedClients | None = None,
+    ) -> None:
         # Twisted's timeout also closes idle connections, and those whose response is still being sent.
         super().__init__(root, timeout=None, reactor=clock)
         self.clock = clock
         self.body_policy = bodies or RequestBodyPolicy()
+        self.rejected_clients = rejected_clients
         self.buffered_body_bytes = 0
         self.header_cache = HeaderCache()
 

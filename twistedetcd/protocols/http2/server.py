@@ -67,7 +67,12 @@ class ServerConnection(BaseConnection):
         pings: Enforces the client's ping rate; ``None`` for no limit.
         on_stream_refused: Called for each stream that is refused at a limit.
         window_bytes_min: The initial and smallest receive window of the connection.
+
+    Attributes:
+        on_invalid_request: Called with the error of each stream that is reset because of its client.
     """
+
+    on_invalid_request: Callable[[str], object] | None = None
 
     def __init__(
         self,
@@ -131,6 +136,13 @@ class ServerConnection(BaseConnection):
     def has_moved_on_from(self, stream: Stream) -> bool:
         """Return whether the client has reset a stream, and has opened another since."""
         return 0 < stream.reset_after_id < self._highest_stream_id
+
+    def _reset_stream_on_error(self, fault: StreamFaultError, events: list[Event]) -> None:
+        super()._reset_stream_on_error(fault, events)
+        # A correct client can meet the stream limit, and its frames can cross the end of their stream.
+        is_invalid = fault.code not in (ErrorCode.REFUSED_STREAM, ErrorCode.STREAM_CLOSED)
+        if is_invalid and self.on_invalid_request is not None:
+            self.on_invalid_request(str(fault))
 
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
         events += [(_STREAM_RESET_EVENT, stream, fault.code) for stream in self.streams.values()]

@@ -16,7 +16,9 @@ from twisted.internet.interfaces import IOpenSSLServerConnectionCreator, IProtoc
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
+from twistedetcd.protocols.rejections import Rejection, is_probe
 from twistedetcd.protocols.tls.handshakes import SecureFactory, TLSServerProtocol
+from twistedetcd.protocols.tls.verification import is_interrupted_handshake
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.turn_share import TurnShare
 
@@ -26,6 +28,8 @@ FIRST_INPUT_BYTES_MAX = 16 * 1024
 
 class PacedSecureFactory(SecureFactory):
     """A `SecureFactory` for a `twistedetcd.protocols.port.ClientPortFactory`, which crowds connect to."""
+
+    wrappedFactory: Any
 
     def __init__(
         self,
@@ -47,12 +51,14 @@ class _PacedTLSProtocol(TLSServerProtocol):
     _first_input: bytes | None = b""
     """What the client has sent so far; ``None`` once the handshake has begun."""
     _waiting: Deferred[None] | None = None
+    _is_probe = True
 
     def _receive_records(self, data: bytes) -> None:
         if self._first_input is None:
             super()._receive_records(data)
             return
         self._first_input += data
+        self._is_probe = is_probe(self._first_input)
         share = self.factory.handshake_share
         if self._waiting is not None:
             # Reading continues until then, so that a client that gives up costs no handshake.
@@ -89,3 +95,10 @@ class _PacedTLSProtocol(TLSServerProtocol):
         if self._waiting is not None:
             self._waiting.cancel()
         super().connectionLost(reason)
+
+    def _on_handshake_failed(self, description: str) -> None:
+        super()._on_handshake_failed(description)
+        if not self._is_probe:
+            is_interrupted = is_interrupted_handshake(description)
+            reason = Rejection.INTERRUPTED_HANDSHAKE if is_interrupted else Rejection.HANDSHAKE
+            self.factory.wrappedFactory.rejected_clients.count(reason)

@@ -15,7 +15,7 @@ from twistedetcd.api.http.gateway.incoming import RequestBodyDecoder, RequestLim
 from twistedetcd.api.http.gateway.mapping import encode_compact_json
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.gateway.stream_lines import StreamLineEncoder
-from twistedetcd.api.http.page import Page, error
+from twistedetcd.api.http.page import Page, error, record_rejection
 from twistedetcd.api.large_requests import LargeRequests
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
@@ -78,6 +78,9 @@ class Gateway(Page):
             and self._member.auth.enabled
             and _has_certificate_common_name(request)
         ):
+            record_rejection(
+                request, "with authentication, a JSON client's certificate may have no common name"
+            )
             request.setResponseCode(400)
             request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
             return _COMMON_NAME_REJECTED_MESSAGE
