@@ -58,6 +58,7 @@ class Proxy:
         self._dropped: set[Direction] = set()
         self._delay_seconds = 0.0
         self._bytes_per_second = inf
+        self._bulk_target: str | None = None
         self._bulk_released = asyncio.Event()
         self._bulk_released.set()
         self._connections: set[ProxiedConnection] = set()
@@ -138,8 +139,13 @@ class Proxy:
 
         self._call_in_loop(limit)
 
-    def hold_bulk_traffic(self) -> None:
-        """Stall each connection at its next large message.  A leader's heartbeats use another connection."""
+    def hold_bulk_traffic(self, target: str | None = None) -> None:
+        """
+        Stall each connection at its next large message, to ``target`` or to any member.
+
+        A leader's heartbeats use another connection.
+        """
+        self._bulk_target = target
         self._call_in_loop(self._bulk_released.clear)
 
     def release_bulk_traffic(self) -> None:
@@ -214,7 +220,8 @@ class Proxy:
         idle_at = 0.0
         while True:
             due, data = await chunks.get()
-            if len(data) >= BULK_BYTES_MIN and not self._bulk_released.is_set():
+            is_held = len(data) >= BULK_BYTES_MIN and self._bulk_target in (None, direction.target)
+            if is_held and not self._bulk_released.is_set():
                 await self._bulk_released.wait()
                 idle_at = self._loop.time()
             idle_at = max(idle_at, due) + len(data) / self._bytes_per_second

@@ -25,7 +25,11 @@ RULES_FILE = DEPLOY / "alerts.yaml"
 CALLS_FAILING = "TwistedetcdCallsFailing"
 WATCHES_LATE = "TwistedetcdWatchesLate"
 CORE_SATURATED = "TwistedetcdCoreSaturated"
-SYMPTOM_ALERTS = {CALLS_FAILING, WATCHES_LATE, CORE_SATURATED}
+CALLS_SLOW = "TwistedetcdCallsSlow"
+CLIENTS_REJECTED = "TwistedetcdClientsRejected"
+OVERLOADED = "TwistedetcdOverloaded"
+RESTARTING = "TwistedetcdMemberRestarting"
+SYMPTOM_ALERTS = {CALLS_FAILING, CALLS_SLOW, WATCHES_LATE, CORE_SATURATED}
 MINUTES = 20
 
 
@@ -42,7 +46,11 @@ def format_series(name: str, labels: Mapping[str, str]) -> str:
 
 
 def scrape(server: Server) -> Scrape:
-    with urlopen(f"http://{server.endpoint}/metrics", timeout=CALL_SECONDS_MAX) as response:
+    return scrape_url(f"http://{server.endpoint}")
+
+
+def scrape_url(url: str) -> Scrape:
+    with urlopen(f"{url}/metrics", timeout=CALL_SECONDS_MAX) as response:
         return parse_scrape(time.monotonic(), response.read().decode())
 
 
@@ -69,15 +77,24 @@ def find_firing_alerts(
     before: Mapping[str, Scrape], after: Mapping[str, Scrape], test_file: Path
 ) -> set[str]:
     """Return the alerts' names, given two scrapes by member name. promtool's input goes to ``test_file``."""
+    series_by_member = {name: dict(extend(before[name], after[name])) for name in after}
+    return evaluate_rules(series_by_member, MINUTES, test_file)
+
+
+def evaluate_rules(
+    series_by_member: Mapping[str, Mapping[str, str]], minutes: int, test_file: Path
+) -> set[str]:
+    """Return the alerts that fire at any time, given each series with its value for each minute."""
     words_of_rules = set(re.findall(r"\w+", RULES_FILE.read_text()))
     inputs = [
         {"series": series.replace("{", f'{{job="etcd",instance="{name}",', 1), "values": values}
-        for name in after
-        for series, values in extend(before[name], after[name])
+        for name, values_by_series in series_by_member.items()
+        for series, values in values_by_series.items()
         if series.partition("{")[0] in words_of_rules
     ]
     # promtool prints a query's result only if the result is unexpected, so expect no alert.
-    query = {"expr": 'ALERTS{alertstate="firing"}', "eval_time": f"{MINUTES}m", "exp_samples": []}
+    fired = f'max_over_time(ALERTS{{alertstate="firing"}}[{minutes}m])'
+    query = {"expr": fired, "eval_time": f"{minutes}m", "exp_samples": []}
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
     test_file.write_text(yaml.safe_dump({"rule_files": [str(RULES_FILE)], "tests": [test]}))
     done = subprocess.run(["promtool", "test", "rules", test_file], capture_output=True, text=True)

@@ -13,6 +13,8 @@ from tests.interop.containers import DEPLOY, require
 from tests.interop.deployment.test_chart import MONITORING, render_object
 from tests.interop.monitoring.alerting import (
     CALLS_FAILING,
+    CALLS_SLOW,
+    CLIENTS_REJECTED,
     CORE_SATURATED,
     RULES_FILE,
     SYMPTOM_ALERTS,
@@ -36,6 +38,7 @@ FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commi
 CPU, INFO = "process_cpu_seconds_total{}", "twistedetcd_server_info{}"
 PENDING_EVENTS = "etcd_debugging_mvcc_pending_events_total{}"
 SLOW_WATCHES = "etcd_debugging_mvcc_slow_watcher_total{}"
+FAILED_HANDSHAKES = 'twistedetcd_clients_rejected_total{reason="handshake"}'
 REFUSED_PASSWORDS = 'twistedetcd_requests_refused_total{limit="passwords"}'
 
 
@@ -45,14 +48,26 @@ def handled(name: str, code: str) -> str:
     return format_series("grpc_server_handled_total", labels)
 
 
+def put_durations(fast: str, total: str) -> dict[str, str]:
+    """Return a histogram of ``total`` puts, which take seconds unless they are among the ``fast`` ones."""
+    counts_by_bound = {"0.008": fast, "2.048": fast, "4.096": total, "+Inf": total}
+    return {
+        format_series("etcd_server_request_duration_seconds_bucket", {"type": "Put", "le": bound}): counts
+        for bound, counts in counts_by_bound.items()
+    }
+
+
+FAST_PUTS, SLOW_PUTS = put_durations("0+9x60", "0+9x60"), put_durations("0x60", "0+9x60")
 SERIES = {
+    **{series: (FAST_PUTS[series], SLOW_PUTS[series]) for series in FAST_PUTS},
+    FAILED_HANDSHAKES: ("9+0x60", "0+9x60"),
     handled("KV/Put", "Unknown"): ("9+0x60", "0+9x60"),
     PENDING_EVENTS: ("0+0x60", "900+0x60"),
     SLOW_WATCHES: ("0+0x60", "1+0x60"),
     CPU: ("0+6x60", "0+60x60"),
     INFO: ("1+0x60", "1+0x60"),
     "up{}": ("1+0x60", "0+0x60"),
-    "process_start_time_seconds{}": ("-86400+0x60", "0+0x60"),
+    "process_start_time_seconds{}": ("-86400+0x60", "0+1x60"),
     "etcd_server_has_leader{}": ("1+0x60", "0+0x60"),
     'etcd_network_known_peers{Remote="self"}': ("1+0x60", "1+0x60"),
     'etcd_network_known_peers{Remote="peer"}': ("1+0x60", "1+0x60"),
@@ -133,6 +148,16 @@ SYMPTOM_CASES = {
         set(),
         {handled("KV/Put", "Unavailable"): "0+6x30", handled("KV/Put", "OK"): "0+54x30"},
     ),
+    "most puts take seconds": ({CALLS_SLOW}, put_durations("0+4x30", "0+9x30")),
+    "a third of the puts take seconds": (set(), put_durations("0+6x30", "0+9x30")),
+    "one slow put on an idle cluster": (set(), put_durations("0x30", "0x5 1x25")),
+    "a bulk load of five minutes is slow": (set(), put_durations("0x30", "0x5 0+9000x5 45000x20")),
+    "a client fails its handshake every two minutes": (
+        {CLIENTS_REJECTED},
+        {FAILED_HANDSHAKES: " ".join(str(minute // 2) for minute in range(31))},
+    ),
+    "one handshake fails": (set(), {FAILED_HANDSHAKES: "0x5 1x25"}),
+    "a scanner visits for a minute": (set(), {FAILED_HANDSHAKES: "0x5 300 600x24"}),
     "a backlog of events lasts": ({WATCHES_LATE}, {PENDING_EVENTS: "101x6 0x24"}),
     "a backlog becomes a slow watch": (
         {WATCHES_LATE},

@@ -9,45 +9,29 @@ from threading import Thread
 
 from grpc import RpcError, StatusCode
 
-from tests.interop.clusters import ClusterCase
-from tests.interop.containers import require
+from tests.interop.monitoring.alert_case import AlertCase
 from tests.interop.monitoring.alerting import (
     CALLS_FAILING,
+    CALLS_SLOW,
     CORE_SATURATED,
-    SYMPTOM_ALERTS,
     WATCHES_LATE,
     Scrape,
-    find_firing_alerts,
     scrape,
 )
 from tests.interop.proxy import BULK_BYTES_MIN, Proxy
-from tests.interop.servers import CALL_SECONDS_MAX, wait_until
+from tests.interop.servers import wait_until
 from tests.protocols import client as wire
 from tests.tiers import if_long
 from twistedetcd.errors import TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeResponse, WatchRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
-from twistedetcd.pb.services import METHODS
 
 SHORT_TIMEOUT_SECONDS = 0.5
 VALUE = bytes(2000)
 
 
 @if_long
-class OutageAlertTests(ClusterCase):
-    def setUp(self) -> None:
-        require("promtool")
-
-    def start(self, *arguments, **options) -> None:
-        self.create_cluster(*arguments, **options).start()
-        self.leader = self.members[self.members.leader()]
-
-    def begin(self, method: str, timeout: float = CALL_SECONDS_MAX, **fields):
-        """Begin a call to the leader, and return its future."""
-        path = PATH_BY_NAME[method]
-        request = METHODS[path].request(**fields).SerializeToString()
-        return self.leader.channel.unary_unary(path).future(request, timeout=timeout)
-
+class OutageAlertTests(AlertCase):
     def watch(self, count: int = 1):
         """Return a stream with ``count`` watches of one key, once they are created."""
         request = WatchRequest(create_request={"key": b"k"}).SerializeToString()
@@ -61,13 +45,6 @@ class OutageAlertTests(ClusterCase):
         for put in [self.begin("KV/Put", key=b"k", value=VALUE) for _ in range(count)]:
             put.result()
 
-    def scrape_all(self) -> dict[str, Scrape]:
-        return {name: scrape(self.members[name]) for name in self.members.live}
-
-    def alerts(self, before: dict[str, Scrape], after: dict[str, Scrape]) -> set[str]:
-        """Return only the alerts on symptoms, because others depend on this machine's disk."""
-        return find_firing_alerts(before, after, Path(self.mktemp())) & SYMPTOM_ALERTS
-
     def test_calls_fail_if_peer_links_pass_only_heartbeats(self) -> None:
         proxy = Proxy(process_of=dict)
         self.addCleanup(proxy.close)
@@ -78,6 +55,17 @@ class OutageAlertTests(ClusterCase):
             put = self.begin("KV/Put", SHORT_TIMEOUT_SECONDS, key=b"k", value=bytes(4 * BULK_BYTES_MIN))
             self.assertEqual(StatusCode.DEADLINE_EXCEEDED, put.code())
         self.assertEqual({CALLS_FAILING}, self.alerts(before, self.scrape_all()))
+
+    def test_calls_are_slow_if_a_round_trip_between_peers_takes_seconds_but_not_at_100_ms(self) -> None:
+        proxy = Proxy(process_of=dict)
+        self.addCleanup(proxy.close)
+        self.start(flags=["--heartbeat-interval=500", "--election-timeout=5000"], proxied=proxy.before)
+        for round_trip_seconds, expected in (0.1, set()), (1.5, {CALLS_SLOW}):
+            proxy.delay(round_trip_seconds / 2)
+            before = self.scrape_all()
+            for _ in range(3):
+                self.put_burst(1)
+            self.assertEqual(expected, self.alerts(before, self.scrape_all()))
 
     def test_calls_fail_in_a_flood_whose_calls_are_skipped(self) -> None:
         self.start(["m1"])
@@ -123,7 +111,9 @@ class OutageAlertTests(ClusterCase):
         self.addCleanup(stream.cancel)
         before = self.scrape_all()
         self.put_burst(2000)
-        self.assertEqual({WATCHES_LATE}, self.alerts(before, self.scrape_all()) - {CORE_SATURATED})
+        self.assertEqual(
+            {WATCHES_LATE}, self.alerts(before, self.scrape_all()) - {CORE_SATURATED, CALLS_SLOW}
+        )
 
     def scrape_as_if_on_its_own_core(self) -> dict[str, Scrape]:
         """Leave out the time that the member has waited for a core, because other tests share the machine."""
@@ -148,7 +138,7 @@ class OutageAlertTests(ClusterCase):
             before = self.scrape_as_if_on_its_own_core()
             for call in [self.begin("KV/Range", **request) for _ in range(100)]:
                 call.result()
-            return self.alerts(before, self.scrape_as_if_on_its_own_core()) == {CORE_SATURATED}
+            return self.alerts(before, self.scrape_as_if_on_its_own_core()) - {CALLS_SLOW} == {CORE_SATURATED}
 
         wait_until(fires, CORE_SATURATED)
 

@@ -30,6 +30,29 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls on {{ $labels.instance }} fail or time out."
           action: See "Calls fail or are slow" under "Troubleshooting" in the manual.
+      - alert: TwistedetcdCallsSlow
+        # The time for which a request waits before the member reads it, as in a paused process, is not measured.
+        # The median leaves out a few large requests among many fast ones.
+        expr: >
+          histogram_quantile(0.5, sum without (success) (
+            rate(etcd_server_request_duration_seconds_bucket{job=~".*etcd.*", type=~"Range|Put|DeleteRange|Txn|ReadonlyTxn"}[5m])
+          )) > 1
+        # A bulk load of five minutes stays in the rate for ten.
+        for: 12m
+        labels: {severity: warning}
+        annotations:
+          summary: Half of the {{ $labels.type }} requests on {{ $labels.instance }} take over {{ $value | humanizeDuration }}.
+          action: See "Calls fail or are slow" under "Troubleshooting" in the manual.
+      - alert: TwistedetcdClientsRejected
+        # Such clients make no call, so the rules above cannot see them. Probes that only connect are not counted.
+        # A gRPC client that keeps failing tries only every two minutes, so any rate counts.
+        expr: rate(twistedetcd_clients_rejected_total[5m]) > 0
+        # A scan of one minute stays in the rate for six.
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Clients of {{ $labels.instance }} keep failing before their first call, for the reason {{ $labels.reason }}.
+          action: Search the member's log for "on client endpoint", which gives each client's address and error.
       - alert: TwistedetcdWatchesLate
         # A busy member has a few revisions pending, and one burst or catch-up ends within five minutes.
         # This is only a warning, because one client that has stopped reading also raises it.
@@ -59,13 +82,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down, or is waiting to join."
           action: Read the member's log.
+      - alert: TwistedetcdMemberRestarting
+        # Each start resets the delays of the other rules, so they miss a member that keeps crashing.
+        # Two rolling restarts in a row are normal. The range always holds three restarts that are nine minutes apart.
+        expr: changes(process_start_time_seconds{job=~".*etcd.*"}[35m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 35 minutes."
+          action: Read the member's log. If it ends without a reason, check whether the kernel killed the member for lack of memory.
       - alert: TwistedetcdQuorumLost
         expr: sum by (job) (up{job=~".*etcd.*"}) <= count by (job) (up{job=~".*etcd.*"}) / 2
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: At least half of the members of {{ $labels.job }} are down.
-          action: Start them, or see "Emergencies" in the manual.
+          action: Start them, or see "Emergencies" in the manual. If they are running, see "Clients cannot connect" under "Troubleshooting".
       - alert: TwistedetcdMembersMissing
         # Pending and deleted pods are no scrape targets. The first part names the job, also if other clusters remain.
         expr: >
@@ -106,7 +137,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses requests at its {{ $labels.limit }} limit."
-          action: Find the busiest client with `twistedetcdctl top`.
+          action: Find the busiest client with `twistedetcdctl top`. At the connections limit, see "Clients cannot connect" under "Troubleshooting" in the manual.
       - alert: TwistedetcdAutomaticActionPending
         expr: twistedetcd_automatic_action_pending == 1
         for: 30m
@@ -121,7 +152,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a warning of the kind {{ $labels.kind }}."
-          action: Run `twistedetcdctl check cluster` for the cause and the next step.
+          action: Run `twistedetcdctl check cluster` for the cause and the next step. If that command cannot connect, see "Clients cannot connect" under "Troubleshooting" in the manual.
       - alert: TwistedetcdRivalCluster
         expr: twistedetcd_warnings{kind="rival"} > 0
         labels: {severity: critical}
