@@ -22,6 +22,7 @@ class StaleVoterMonitor:
         assert process.assembly is not None, "the member must be initialized"
         self._machine = process.machine
         self._now = process.clock.seconds
+        self._node = process.assembly.member.node
         self._warnings = process.assembly.member.warnings
         self._cluster = cluster
         self._counts = counts
@@ -32,7 +33,8 @@ class StaleVoterMonitor:
     def _poll(self, poll: Callable[[], None]) -> None:
         poll()
         for machine in self._cluster.machines:
-            if machine.process is not None and machine.applied_index < self._machine.applied_index:
+            is_open = machine.process is not None and machine.process.assembly is not None
+            if is_open and machine.applied_index < self._node.applied_index:
                 self._behind_at[machine.member_id] = self._now()
         for warning in self._warnings.current():
             if not warning.subject.startswith(STALE_SUBJECT_PREFIX):
