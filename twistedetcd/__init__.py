@@ -17,6 +17,9 @@ __all__ = []  # extended below, so that pydoctor documents each name in its own 
 __all__ += ["Config", "EtcdClient", "EtcdService", "Key", "TLSOptions", "aio", "connect", "errors"]
 __all__ += ["prefix", "sync", "txn"]
 
+# Programs of earlier releases import modules and names that have since moved.  The hook keeps those imports
+# working without a stub for each old module.  It comes first, because it also adds aliases to modules that
+# the standard finder would load without them.
 sys.meta_path.insert(0, MovedModuleFinder())
 
 if TYPE_CHECKING:

@@ -123,38 +123,13 @@ Batch: TypeAlias = Mapping[bytes, Mapping[bytes, bytes | None]]
 The order of keys within a bucket is not significant.
 """
 
+RunInThread: TypeAlias = "Callable[[Callable[[], Any]], Deferred[Any]]"
+"""Runs a blocking callable in a thread (synchronously in tests) and returns a Deferred of its result."""
+
 T = TypeVar("T")
 
 
-class IReadTransaction(Interface):
-    """
-    A consistent, read-only view of a backend, usable only in the thread that opened it.
-
-    The view does not see later writes, and readers and the writer never block each other.  It pins old
-    database pages until it is renewed or closed, so avoid holding several at once.
-    """
-
-    def get(bucket: bytes, key: bytes) -> bytes | None:
-        """Return the value of ``key``, or ``None``.  A bucket that was never written to is empty."""
-
-    def get_many(bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the values of ``keys`` in the same order, skipping keys that do not exist."""
-
-    def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """
-        Iterate over the key-value pairs in [``start``, ``end``) in ascending byte order.
-
-        An ``end`` of ``None`` means no upper bound.  Renewing or closing the view invalidates the iterator.
-        """
-
-    def buckets() -> list[bytes]:
-        """Return the sorted names of all buckets ever written to."""
-
-    def renew() -> None:
-        """Advance the view to the latest committed state, invalidating existing iterators."""
-
-    def close() -> None:
-        """Release the view.  Closing twice is allowed; any other call afterwards is a programming error."""
+# The backend.
 
 
 class IBackend(Interface):
@@ -203,29 +178,35 @@ class IBackend(Interface):
     durable = Attribute("Whether commits survive a crash.  If false, the member retains its entire WAL.")
 
 
-class IBoundedBatches(Interface):
+class IReadTransaction(Interface):
     """
-    Optional interface that asks for small batches, for a backend that commits large ones slowly.
+    A consistent, read-only view of a backend, usable only in the thread that opened it.
 
-    The number is a target, not a limit, so `IBackend.write` must accept a batch of any size.  A batch has all
-    the writes that arrived while the previous one was being committed, and never only part of a raft entry.
-    """
-
-    batch_operations_max = Attribute("The number of buffered writes at which the member begins a commit.")
-
-
-class IBulkLoadable(Interface):
-    """
-    Optional interface of a backend that fills a new store faster if its commits need not be durable.
-
-    Both methods block, and are called while the backend has no open view and no write in progress.
+    The view does not see later writes, and readers and the writer never block each other.  It pins old
+    database pages until it is renewed or closed, so avoid holding several at once.
     """
 
-    def begin_bulk_load() -> None:
-        """Stop making commits durable.  After a crash before `end_bulk_load`, the store is never opened."""
+    def get(bucket: bytes, key: bytes) -> bytes | None:
+        """Return the value of ``key``, or ``None``.  A bucket that was never written to is empty."""
 
-    def end_bulk_load() -> None:
-        """Make all commits durable, the earlier ones too, or raise `BackendError`."""
+    def get_many(bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the values of ``keys`` in the same order, skipping keys that do not exist."""
+
+    def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """
+        Iterate over the key-value pairs in [``start``, ``end``) in ascending byte order.
+
+        An ``end`` of ``None`` means no upper bound.  Renewing or closing the view invalidates the iterator.
+        """
+
+    def buckets() -> list[bytes]:
+        """Return the sorted names of all buckets ever written to."""
+
+    def renew() -> None:
+        """Advance the view to the latest committed state, invalidating existing iterators."""
+
+    def close() -> None:
+        """Release the view.  Closing twice is allowed; any other call afterwards is a programming error."""
 
 
 class PluginOption(NamedTuple):
@@ -280,140 +261,32 @@ class IBackendFactory(Interface):
         """
 
 
-class IOverlay(Interface):
-    """A write buffer over a backend: reads see committed data merged with uncommitted writes."""
-
-    def get(bucket: bytes, key: bytes) -> bytes | None:
-        """Return the value of a key, or ``None`` if it does not exist."""
-
-    def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over pairs in [``start``, ``end``) in key order.  A write invalidates the iterator."""
-
-    def put(bucket: bytes, key: bytes, value: bytes) -> None:
-        """
-        Set the value of a key.
-
-        All writes of one raft entry are committed to the backend in the same batch.
-        """
-
-    def delete(bucket: bytes, key: bytes) -> None:
-        """Delete a key if it exists."""
-
-
-class IFile(Interface):
+class IBoundedBatches(Interface):
     """
-    A file opened through `IFiles`.  Offsets and sizes are in bytes; writing past the end zero-fills the gap.
+    Optional interface that asks for small batches, for a backend that commits large ones slowly.
 
-    Writes are durable only after `sync` returns.  Until then, a crash may preserve any subset of the written
-    512-byte sectors.
+    The number is a target, not a limit, so `IBackend.write` must accept a batch of any size.  A batch has all
+    the writes that arrived while the previous one was being committed, and never only part of a raft entry.
     """
 
-    name = Attribute("The file's path, used in error messages.  Update it after renaming the file.")
-
-    def read(offset: int, length: int) -> bytes:
-        """Read ``length`` bytes at ``offset``.  A short read occurs only at the end of the file."""
-
-    def write(offset: int, data: bytes) -> None:
-        """
-        Write all of ``data`` at ``offset``.
-
-        Raises:
-            OSError: The write failed; part of the data may have been written.
-        """
-
-    def truncate(size: int) -> None:
-        """Truncate or zero-extend the file to ``size`` bytes."""
-
-    def size() -> int:
-        """Return the file's current size in bytes."""
-
-    def sync() -> None:
-        """
-        Make the file's contents and size durable (``fdatasync``).
-
-        Raises:
-            OSError: The sync failed.  Treat all writes since the previous `sync` as lost,
-                even if a retry succeeds.
-        """
-
-    def lock() -> None:
-        """
-        Lock the file exclusively until `close`.  The lock also excludes other handles in this process.
-
-        Raises:
-            BlockingIOError: Another process or file handle holds the lock.
-        """
-
-    def close() -> None:
-        """Close the file without syncing it.  Closing twice is allowed."""
+    batch_operations_max = Attribute("The number of buffered writes at which the member begins a commit.")
 
 
-class IFiles(Interface):
+class IBulkLoadable(Interface):
     """
-    The file system operations that the WAL and the snapshot files require.
+    Optional interface of a backend that fills a new store faster if its commits need not be durable.
 
-    A create, rename or remove is durable only after `sync_directory` returns for the parent directory.
-    Until then, a crash may undo any such operation that no surviving operation depends on.
-    Directories are created with mode 0700 and files with mode 0600.  Every `OSError` includes the path.
+    Both methods block, and are called while the backend has no open view and no write in progress.
     """
 
-    def open(path: str, create: bool = False) -> IFile:
-        """
-        Open a file for reading and writing.
+    def begin_bulk_load() -> None:
+        """Stop making commits durable.  After a crash before `end_bulk_load`, the store is never opened."""
 
-        Args:
-            path: The path of the file.
-            create: Create an empty file, which must not exist yet.
-
-        Raises:
-            FileNotFoundError: The file does not exist and ``create`` is false.
-            FileExistsError: The file exists and ``create`` is true.
-            OSError: Disk I/O failed.
-        """
-
-    def exists(path: str) -> bool:
-        """Return whether a file or directory exists at ``path``."""
-
-    def list(directory: str) -> list[str]:
-        """Return the sorted names in a directory, or an empty list if it does not exist."""
-
-    def make_directory(path: str) -> None:
-        """Create a directory and its parents unless they already exist."""
-
-    def rename(source: str, target: str) -> None:
-        """
-        Atomically rename a file or directory within its parent, replacing any file at ``target``.
-
-        Open file handles remain valid.
-        """
-
-    def remove(path: str) -> None:
-        """Remove a file if it exists."""
-
-    def remove_directory(path: str) -> None:
-        """Remove a directory recursively if it exists."""
-
-    def sync_directory(path: str) -> None:
-        """Fsync a directory, making changes to its entries durable."""
+    def end_bulk_load() -> None:
+        """Make all commits durable, the earlier ones too, or raise `BackendError`."""
 
 
-class Recovered(NamedTuple):
-    """The state recovered by reading the WAL from a snapshot onward."""
-
-    metadata: bytes
-    """The metadata passed when the WAL was created, which identifies the member that owns it."""
-    hard_state: HardState
-    """The last hard state saved; all zeros if none was saved."""
-    entries: list[Entry]
-    """Contiguous raft entries, starting right after the snapshot, or after ``left_out`` if that is set."""
-    snapshots: list[SnapshotRecord]
-    """Every snapshot record read, oldest first."""
-    broken_copy: str | None = None
-    """Path of the last segment's backup, made before truncating a torn write; ``None`` if it was intact."""
-    left_out: tuple[int, int] | None = None
-    """Index and term of the last entry skipped because it is already applied; ``None`` if none was."""
-    changes: Sequence[Entry] = ()
-    """The membership changes among the skipped entries."""
+# The write-ahead log.
 
 
 class IWAL(Interface):
@@ -519,31 +392,23 @@ class IWAL(Interface):
     size_bytes = Attribute("Size of the WAL on disk, including padding.  Only `purge` reduces it.")
 
 
-class IBoundedWAL(IWAL):
-    """Optional interface for a WAL that can be replayed at startup without loading all of it into memory."""
+class Recovered(NamedTuple):
+    """The state recovered by reading the WAL from a snapshot onward."""
 
-    entry_bytes = Attribute(
-        "Total size of the entries read at open or saved since: the amount that a restart may have to read."
-    )
-
-    def read_all(applied_index: int = 0) -> Recovered:
-        """
-        Read a reopened WAL like `IWAL.read_all`, skipping entries that are already applied.
-
-        Args:
-            applied_index: The last index committed to the backend.  Most entries up to it may be omitted.
-        """
-
-
-class ISegmentedWAL(IWAL):
-    """Optional interface for a WAL that can drop all its entries.  Otherwise offline commands rewrite it."""
-
-    def cut_for_snapshot() -> Deferred[None]:
-        """
-        Start a new segment for the record of a snapshot at the last entry, which is saved next.
-
-        Once that snapshot is released, ``purge(1)`` must delete every entry.
-        """
+    metadata: bytes
+    """The metadata passed when the WAL was created, which identifies the member that owns it."""
+    hard_state: HardState
+    """The last hard state saved; all zeros if none was saved."""
+    entries: list[Entry]
+    """Contiguous raft entries, starting right after the snapshot, or after ``left_out`` if that is set."""
+    snapshots: list[SnapshotRecord]
+    """Every snapshot record read, oldest first."""
+    broken_copy: str | None = None
+    """Path of the last segment's backup, made before truncating a torn write; ``None`` if it was intact."""
+    left_out: tuple[int, int] | None = None
+    """Index and term of the last entry skipped because it is already applied; ``None`` if none was."""
+    changes: Sequence[Entry] = ()
+    """The membership changes among the skipped entries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -638,6 +503,33 @@ class IWALFactory(Interface):
         """
 
 
+class IBoundedWAL(IWAL):
+    """Optional interface for a WAL that can be replayed at startup without loading all of it into memory."""
+
+    entry_bytes = Attribute(
+        "Total size of the entries read at open or saved since: the amount that a restart may have to read."
+    )
+
+    def read_all(applied_index: int = 0) -> Recovered:
+        """
+        Read a reopened WAL like `IWAL.read_all`, skipping entries that are already applied.
+
+        Args:
+            applied_index: The last index committed to the backend.  Most entries up to it may be omitted.
+        """
+
+
+class ISegmentedWAL(IWAL):
+    """Optional interface for a WAL that can drop all its entries.  Otherwise offline commands rewrite it."""
+
+    def cut_for_snapshot() -> Deferred[None]:
+        """
+        Start a new segment for the record of a snapshot at the last entry, which is saved next.
+
+        Once that snapshot is released, ``purge(1)`` must delete every entry.
+        """
+
+
 class IReadOnlyWALFactory(IWALFactory):
     """
     Optional interface for a plugin that reads a WAL without locking or modifying it.
@@ -673,50 +565,331 @@ class IReadOnlyWALFactory(IWALFactory):
         """
 
 
-class ISnapshotter(Interface):
+# The peer transport.
+
+
+class IPeerTransport(Interface):
     """
-    Storage for raft snapshots.  A member restarts from a snapshot, so earlier WAL entries can be discarded.
+    The transport for raft messages, snapshots and RPCs between this member and its peers.
 
-    A snapshot contains only raft's own state.  All other data is in the backend, which must have durably
-    applied the snapshot's last entry first.  All methods block and are never called concurrently.
+    Sending never blocks or raises; failures are reported to the `IRaftReceiver`.  Each peer's send queue is
+    bounded.  When it overflows, messages are dropped and the peer is reported unreachable.
     """
 
-    def save(snapshot: Snapshot) -> None:
+    def start(receiver: IRaftReceiver) -> None:
+        """Start listening for peers and connecting to them."""
+
+    def stop() -> Deferred[None]:
         """
-        Save a snapshot durably, replacing any snapshot with the same term and index.
-
-        Raises:
-            OSError: Disk I/O failed.
-        """
-
-    def load() -> Iterator[Snapshot]:
-        """
-        Iterate over the readable snapshots, newest first, ensuring that each is durable.
-
-        A corrupt snapshot is moved aside when the iterator reaches it.  The caller must check that a snapshot
-        is recorded and committed in the WAL.
-
-        Raises:
-            OSError: Disk I/O failed.
-        """
-
-    def list() -> Sequence[tuple[int, int]]:
-        """Return the index and term of every snapshot, including corrupt ones, newest first."""
-
-    def purge(keep: int, index: int) -> int:
-        """
-        Delete the oldest snapshots at or below ``index``.  A crash may undo the deletions.
-
-        Args:
-            keep: Number of those snapshots to retain; 0 retains all.
-            index: The newest snapshot committed in the WAL.  Newer ones are neither counted nor deleted.
+        Close all connections, failing peer RPCs in flight and closing snapshots that are being sent.
 
         Returns:
-            The number of snapshots deleted.
+            A Deferred that fires once every connection is closed.
+        """
+
+    def add_peer(member: int, urls: Sequence[str]) -> None:
+        """Add a peer, or update the URLs of an existing peer."""
+
+    def remove_peer(member: int) -> None:
+        """Disconnect from a peer and drop the messages queued for it."""
+
+    def send(messages: Sequence[Message]) -> None:
+        """
+        Send raft messages other than snapshots.
+
+        Delivery is at most once.  Messages to one peer arrive in order within a connection, but heartbeats
+        and votes are never queued behind appends.
+
+        Raft resends lost appends, but not the writes that a follower forwards in a ``MessageType.PROP``
+        message: their clients time out.  A transport may therefore give those messages a longer queue, which
+        the others overtake.  They then keep their order only among themselves, and the transport may drop
+        those that would arrive too late for their clients.
+
+        A message to a peer that was never added is dropped unless that peer has contacted this member.  The
+        exception exists because a joining member knows its peers only from their messages.
+        """
+
+    def send_snapshot(message: Message, image: IImage) -> None:
+        """Send a snapshot without blocking other traffic, then call `IRaftReceiver.snapshot_sent`."""
+
+    def ask(member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        """
+        Make an RPC to a peer, outside the raft protocol, and return the response body.
+
+        Args:
+            member: The peer's member ID.
+            kind: The name of the RPC, a single word.
+            body: The encoded request.
+            timeout_seconds: Time to wait for the response.
 
         Raises:
+            EtcdError: The peer's error, or `TimeoutError` if no response arrived in time, for any reason.
+                If the request cannot be sent, it should fail at once, so that the caller can try again.
+        """
+
+    def active_since(member: int) -> float | None:
+        """
+        Return the reactor time since which a peer has been continuously connected, or ``None`` if inactive.
+
+        A closed connection must be reflected immediately, because the safety check for member removal relies
+        on this value.  An unresponsive peer may be reported as connected for a few more seconds.
+        """
+
+
+class IRaftReceiver(Interface):
+    """The member's callbacks for its peer transport, never invoked from within a call to the transport."""
+
+    member_id = Attribute("The ID of this member.")
+    cluster_id = Attribute("The ID of this cluster.  The transport must reject peers from other clusters.")
+
+    def admit(sender: int) -> None:
+        """
+        Check that a peer may communicate with this member.  Call this before delivering anything from it.
+
+        Raises:
+            MemberRemovedError: The peer was removed from the cluster.  The transport must notify it.
+        """
+
+    def receive(message: Message) -> None:
+        """
+        Process a raft message from a peer.  An invalid or unexpected message is logged and dropped.
+
+        Raises:
+            MemberRemovedError: The sender was removed from the cluster.  The transport must notify it.
+        """
+
+    def received() -> None:
+        """Signal the end of a batch of messages that arrived together, after passing each to `receive`."""
+
+    def receive_snapshot(message: Message) -> IImageSink:
+        """
+        Return a sink for an incoming database snapshot.  Raft gets ``message`` once the transfer completes.
+
+        Raises:
+            EtcdError: The snapshot is rejected.
+            MemberError: The disk has no space for a record stream.
             OSError: Disk I/O failed.
         """
+
+    def unreachable(member: int) -> None:
+        """Report that messages to a peer were lost."""
+
+    def snapshot_sent(member: int, delivered: bool) -> None:
+        """Report whether a snapshot was delivered to a peer.  Called once for each `send_snapshot`."""
+
+    def removed() -> None:
+        """Handle a peer's notification that this member was removed from the cluster."""
+
+    def answer(sender: int, kind: str, body: bytes) -> Deferred[bytes]:
+        """
+        Handle an RPC that a peer made with `IPeerTransport.ask`, and return the response body.
+
+        Raises:
+            EtcdError: The RPC is rejected.  The peer's `IPeerTransport.ask` fails with this error.
+        """
+
+
+class IImage(Interface):
+    """A serialized database snapshot, to be streamed to a peer or a client."""
+
+    size_bytes = Attribute("The total size of the snapshot.")
+
+    def chunks() -> Iterator[bytes]:
+        """Iterate over the snapshot in chunks of bounded size, each produced within one step of `Work`."""
+
+    def close() -> None:
+        """Release the snapshot's resources.  Called once, whether or not the snapshot was sent."""
+
+
+class IImageSink(Interface):
+    """The destination of a database snapshot from a peer.  `finish`, `abort` or any exception closes it."""
+
+    def write(chunk: bytes) -> Deferred[None] | None:
+        """
+        Write the next chunk of the snapshot.  Only an `IRecordStreamCarrier` needs to look at the result.
+
+        Raises:
+            MemberError: The snapshot is unusable; the sink is closed.
+            OSError: Disk I/O failed; the sink is closed.
+        """
+
+    def finish() -> Deferred[None]:
+        """
+        Complete the transfer after the last chunk of the snapshot was written.
+
+        Returns:
+            A Deferred that fires once the snapshot is durable and raft has been notified of it.
+
+        Raises:
+            MemberError: The snapshot is unusable.
+            OSError: Disk I/O failed.
+        """
+
+    def abort() -> None:
+        """Discard the partially received snapshot after an interrupted transfer."""
+
+
+class IPeerTransportFactory(Interface):
+    """
+    A plugin that creates peer transports.  It must also provide `twisted.plugin.IPlugin`.
+    """
+
+    name = Attribute("The lower-case name that selects this plugin in ``--peer-transport``.")
+    help = Attribute("One-line description of the transport.")
+    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
+
+    def open(config: Config, reactor: Any, **options: Any) -> IPeerTransport:
+        """
+        Create a member's transport.  It must not listen or connect before `IPeerTransport.start`.
+
+        Args:
+            config: The member's `twistedetcd.config.Config`.
+            reactor: The reactor to run on.  Its timers use a monotonic clock; the global reactor's may not.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
+        """
+
+
+class IPeerNetworkFactory(IPeerTransportFactory):
+    """
+    Optional interface for a transport whose peer URLs are not reached over TCP.
+
+    A member without data has no transport yet, and uses HTTP to join its cluster or to find the seeds.
+    Without this interface, it dials and listens on the peer URLs as the default transport does.
+    """
+
+    def network(config: Config, reactor: Any, **options: Any) -> PeerNetwork:
+        """Return the means to dial and listen on peer URLs.  The arguments are those of ``open``."""
+
+
+class IRecipientChecker(Interface):
+    """
+    Optional interface of a peer transport that passes an RPC only to the member that it was made to.
+
+    That must hold even if another member now listens at the recipient's URL.  A leader can then take a
+    follower's lease renewals as proof that the follower recognizes it, which saves a round of heartbeats.
+    """
+
+
+class IRecordStreamCarrier(Interface):
+    """
+    Optional interface of a peer transport that can carry a snapshot as a record stream, which is much faster.
+
+    Such a transport makes three more promises.  It sends the snapshot message with its ``context``.  It does
+    not rely on `IImage.size_bytes`, which is only an estimate.  And when `IImageSink.write` returns a
+    Deferred, it reads no more from the peer until that fires.
+    """
+
+    def can_stream_to(member: int) -> bool:
+        """Return whether a snapshot for this peer would be sent with those promises."""
+
+
+class IHTTPCarrier(Interface):
+    """A peer transport that also serves HTTP/1.1 on its peer URLs, as etcd does."""
+
+    http = Attribute("Optional protocol factory for HTTP/1.1 connections; set before `IPeerTransport.start`.")
+
+
+class PeerStatistics(NamedTuple):
+    """Traffic statistics for one peer, accumulated since this member started."""
+
+    active: bool
+    """Whether all connections to the peer are established."""
+    sent_bytes: int
+    received_bytes: int
+    sent_failures: int
+    """Number of times that outgoing data for the peer was dropped."""
+    round_trips: Sequence[tuple[float, int]]
+    """Cumulative histogram of round-trip times: (upper bound in seconds, count) pairs, ending at infinity."""
+    round_trip_seconds: float
+    """The sum of all round-trip times."""
+    disconnections: int = 0
+    """Number of times that the peer went from active to inactive."""
+    received_failures: int = 0
+    """Number of times that data from the peer was truncated or could not be decoded."""
+
+
+class IPeerObservatory(Interface):
+    """A peer transport that exposes traffic metrics."""
+
+    def statistics() -> Mapping[int, PeerStatistics]:
+        """Return the statistics of the current peers, keyed by member ID."""
+
+
+class IConnectionObserver(Interface):
+    """
+    An `IRaftReceiver` that limits the writes which it has in flight to its leader.
+
+    A transport that does not use this works, but lost writes then delay later ones until they time out.
+    """
+
+    def proposals_lost(member: int) -> None:
+        """
+        Report that the connection which carried ``PROP`` messages to a peer has closed.
+
+        Report every such connection, even if its messages may have arrived. Do not report a full send queue,
+        because the member responds by sending more.
+        """
+
+
+class DirectoryIdentities(NamedTuple):
+    """The data directory identities in a handshake.  Both are empty from etcd and from earlier releases."""
+
+    sender: str = ""
+    """The identity of the sender's directory."""
+    recipient: str = ""
+    """The identity that the sender remembers for the recipient; empty if they have never met."""
+
+
+class IDirectoryChecker(Interface):
+    """
+    An `IRaftReceiver` that recognizes a member which has lost its data, and with it its votes.
+
+    A transport that does not use this works, but lets such a member vote again.
+    """
+
+    def directory_identities(peer: int) -> DirectoryIdentities:
+        """Return the identities to send to a peer.  Ask again for each connection."""
+
+    def check_directories(peer: int, presented: DirectoryIdentities) -> str:
+        """
+        Check the identities that a peer has sent, and remember its own if they match.
+
+        Call this after every other check of the handshake, including `IRaftReceiver.admit`.
+
+        Returns:
+            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
+        """
+
+
+class IOriginChecker(Interface):
+    """
+    An `IRaftReceiver` that recognizes a member with the right IDs but other data, as after two restores.
+
+    A transport that does not use this works, but lets such members serve different data as one cluster.
+    """
+
+    def get_origin() -> str:
+        """Return the ASCII text to send to a peer, which may be empty.  Ask again for each connection."""
+
+    def check_origin(peer: int, presented: str) -> str:
+        """
+        Check the origin that a peer has sent, or an empty string if it has sent none.
+
+        Call this after `IRaftReceiver.admit`, and before `IDirectoryChecker.check_directories`.
+
+        Returns:
+            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
+        """
+
+
+class IVersionReporter(Interface):
+    """An `IRaftReceiver` whose etcd version changes with its cluster's. Transports may ignore it."""
+
+    def get_server_version() -> str:
+        """Return the etcd version to state in a handshake now, such as ``3.7.4``."""
+
+
+# The applier.
 
 
 class IApplier(Interface):
@@ -784,85 +957,7 @@ class IApplierFactory(Interface):
         """
 
 
-class ICallLink(Interface):
-    """
-    A server-side interceptor for client RPCs, including reads and streams.
-
-    It runs only on the member that received the RPC, so it may use clocks, files and local limits, and it
-    sees requests that never reach the raft log.  Rules that must hold on every member belong in an
-    `IApplier`.  See `twistedetcd.api.interceptors.audit` and `twistedetcd.api.interceptors.rate_limit`
-    for examples.
-    """
-
-    def around(path: str, served: Method) -> Method:
-        """
-        Wrap an RPC method.  Called once per method, before the member starts serving.
-
-        Args:
-            path: The gRPC method path, such as ``/etcdserverpb.KV/Put``.
-            served: The `twistedetcd.protocols.grpc.server.Method` to wrap.
-
-        Returns:
-            The method to serve instead, or ``served`` itself to leave it unintercepted.
-        """
-
-
-class IChannel(Interface):
-    """
-    A client's RPC channel to one cluster, either in-process or over the network to any member.
-
-    It carries the protobuf messages of etcd's API.  `twistedetcd.client.client.EtcdClient` builds the
-    high-level API on it.  Use the channel directly only for an RPC that the client has no method for.
-    """
-
-    def call(path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
-        """
-        Make a unary RPC.  Cancelling the Deferred cancels the RPC.
-
-        Args:
-            path: The gRPC method path, such as ``/etcdserverpb.KV/Range``.
-            request: The request message, from `twistedetcd.pb`.
-            seconds: The timeout; defaults to the channel's timeout.
-
-        Returns:
-            The response message.
-
-        Raises:
-            EtcdError: The RPC was rejected or timed out.  The class is the one in `twistedetcd.errors` that
-                matches the server's message.  If the code is ``UNAVAILABLE`` or ``DEADLINE_EXCEEDED``, a
-                write may or may not have been applied.
-        """
-
-    def open(path: str, received: Callable[[Any], None]) -> IOpenCall:
-        """
-        Start a streaming RPC.  It is not retried if the connection is lost.
-
-        Args:
-            path: The gRPC method path, such as ``/etcdserverpb.Watch/Watch``.
-            received: Called with each response until the RPC ends.
-        """
-
-    closed = Attribute("Whether `close` was called.")
-
-    def close() -> Deferred[None]:
-        """Fail all RPCs in flight with `StoppedError`, and fire once their resources are released."""
-
-
-class IOpenCall(Interface):
-    """A streaming RPC started by `IChannel.open`."""
-
-    ended = Attribute(
-        "A Deferred that fires when the RPC ends, or fails like `IChannel.call`.  Cancel it to end the RPC."
-    )
-
-    def send(request: Any, lasts: bool = False) -> None:
-        """Send a request, then half-close the stream unless ``lasts`` is true.  Ignored if the RPC ended."""
-
-    def pause() -> None:
-        """Stop receiving responses until `resume`.  A bounded number already in flight may still arrive."""
-
-    def resume() -> None:
-        """Resume receiving responses after `pause`."""
+# The client's interfaces.
 
 
 class IEtcdClient(Interface):
@@ -929,6 +1024,236 @@ class IEtcdClient(Interface):
         """Stop all watches, lease keepalives and other long-running operations, and close the channel."""
 
 
+class IChannel(Interface):
+    """
+    A client's RPC channel to one cluster, either in-process or over the network to any member.
+
+    It carries the protobuf messages of etcd's API.  `twistedetcd.client.client.EtcdClient` builds the
+    high-level API on it.  Use the channel directly only for an RPC that the client has no method for.
+    """
+
+    def call(path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
+        """
+        Make a unary RPC.  Cancelling the Deferred cancels the RPC.
+
+        Args:
+            path: The gRPC method path, such as ``/etcdserverpb.KV/Range``.
+            request: The request message, from `twistedetcd.pb`.
+            seconds: The timeout; defaults to the channel's timeout.
+
+        Returns:
+            The response message.
+
+        Raises:
+            EtcdError: The RPC was rejected or timed out.  The class is the one in `twistedetcd.errors` that
+                matches the server's message.  If the code is ``UNAVAILABLE`` or ``DEADLINE_EXCEEDED``, a
+                write may or may not have been applied.
+        """
+
+    def open(path: str, received: Callable[[Any], None]) -> IOpenCall:
+        """
+        Start a streaming RPC.  It is not retried if the connection is lost.
+
+        Args:
+            path: The gRPC method path, such as ``/etcdserverpb.Watch/Watch``.
+            received: Called with each response until the RPC ends.
+        """
+
+    closed = Attribute("Whether `close` was called.")
+
+    def close() -> Deferred[None]:
+        """Fail all RPCs in flight with `StoppedError`, and fire once their resources are released."""
+
+
+class IOpenCall(Interface):
+    """A streaming RPC started by `IChannel.open`."""
+
+    ended = Attribute(
+        "A Deferred that fires when the RPC ends, or fails like `IChannel.call`.  Cancel it to end the RPC."
+    )
+
+    def send(request: Any, lasts: bool = False) -> None:
+        """Send a request, then half-close the stream unless ``lasts`` is true.  Ignored if the RPC ended."""
+
+    def pause() -> None:
+        """Stop receiving responses until `resume`.  A bounded number already in flight may still arrive."""
+
+    def resume() -> None:
+        """Resume receiving responses after `pause`."""
+
+
+class ICallLink(Interface):
+    """
+    A server-side interceptor for client RPCs, including reads and streams.
+
+    It runs only on the member that received the RPC, so it may use clocks, files and local limits, and it
+    sees requests that never reach the raft log.  Rules that must hold on every member belong in an
+    `IApplier`.  See `twistedetcd.api.interceptors.audit` and `twistedetcd.api.interceptors.rate_limit`
+    for examples.
+    """
+
+    def around(path: str, served: Method) -> Method:
+        """
+        Wrap an RPC method.  Called once per method, before the member starts serving.
+
+        Args:
+            path: The gRPC method path, such as ``/etcdserverpb.KV/Put``.
+            served: The `twistedetcd.protocols.grpc.server.Method` to wrap.
+
+        Returns:
+            The method to serve instead, or ``served`` itself to leave it unintercepted.
+        """
+
+
+# Internal: files.
+
+
+class IFiles(Interface):
+    """
+    The file system operations that the WAL and the snapshot files require.
+
+    A create, rename or remove is durable only after `sync_directory` returns for the parent directory.
+    Until then, a crash may undo any such operation that no surviving operation depends on.
+    Directories are created with mode 0700 and files with mode 0600.  Every `OSError` includes the path.
+    """
+
+    def open(path: str, create: bool = False) -> IFile:
+        """
+        Open a file for reading and writing.
+
+        Args:
+            path: The path of the file.
+            create: Create an empty file, which must not exist yet.
+
+        Raises:
+            FileNotFoundError: The file does not exist and ``create`` is false.
+            FileExistsError: The file exists and ``create`` is true.
+            OSError: Disk I/O failed.
+        """
+
+    def exists(path: str) -> bool:
+        """Return whether a file or directory exists at ``path``."""
+
+    def list(directory: str) -> list[str]:
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
+
+    def make_directory(path: str) -> None:
+        """Create a directory and its parents unless they already exist."""
+
+    def rename(source: str, target: str) -> None:
+        """
+        Atomically rename a file or directory within its parent, replacing any file at ``target``.
+
+        Open file handles remain valid.
+        """
+
+    def remove(path: str) -> None:
+        """Remove a file if it exists."""
+
+    def remove_directory(path: str) -> None:
+        """Remove a directory recursively if it exists."""
+
+    def sync_directory(path: str) -> None:
+        """Fsync a directory, making changes to its entries durable."""
+
+
+class IFile(Interface):
+    """
+    A file opened through `IFiles`.  Offsets and sizes are in bytes; writing past the end zero-fills the gap.
+
+    Writes are durable only after `sync` returns.  Until then, a crash may preserve any subset of the written
+    512-byte sectors.
+    """
+
+    name = Attribute("The file's path, used in error messages.  Update it after renaming the file.")
+
+    def read(offset: int, length: int) -> bytes:
+        """Read ``length`` bytes at ``offset``.  A short read occurs only at the end of the file."""
+
+    def write(offset: int, data: bytes) -> None:
+        """
+        Write all of ``data`` at ``offset``.
+
+        Raises:
+            OSError: The write failed; part of the data may have been written.
+        """
+
+    def truncate(size: int) -> None:
+        """Truncate or zero-extend the file to ``size`` bytes."""
+
+    def size() -> int:
+        """Return the file's current size in bytes."""
+
+    def sync() -> None:
+        """
+        Make the file's contents and size durable (``fdatasync``).
+
+        Raises:
+            OSError: The sync failed.  Treat all writes since the previous `sync` as lost,
+                even if a retry succeeds.
+        """
+
+    def lock() -> None:
+        """
+        Lock the file exclusively until `close`.  The lock also excludes other handles in this process.
+
+        Raises:
+            BlockingIOError: Another process or file handle holds the lock.
+        """
+
+    def close() -> None:
+        """Close the file without syncing it.  Closing twice is allowed."""
+
+
+class ISnapshotter(Interface):
+    """
+    Storage for raft snapshots.  A member restarts from a snapshot, so earlier WAL entries can be discarded.
+
+    A snapshot contains only raft's own state.  All other data is in the backend, which must have durably
+    applied the snapshot's last entry first.  All methods block and are never called concurrently.
+    """
+
+    def save(snapshot: Snapshot) -> None:
+        """
+        Save a snapshot durably, replacing any snapshot with the same term and index.
+
+        Raises:
+            OSError: Disk I/O failed.
+        """
+
+    def load() -> Iterator[Snapshot]:
+        """
+        Iterate over the readable snapshots, newest first, ensuring that each is durable.
+
+        A corrupt snapshot is moved aside when the iterator reaches it.  The caller must check that a snapshot
+        is recorded and committed in the WAL.
+
+        Raises:
+            OSError: Disk I/O failed.
+        """
+
+    def list() -> Sequence[tuple[int, int]]:
+        """Return the index and term of every snapshot, including corrupt ones, newest first."""
+
+    def purge(keep: int, index: int) -> int:
+        """
+        Delete the oldest snapshots at or below ``index``.  A crash may undo the deletions.
+
+        Args:
+            keep: Number of those snapshots to retain; 0 retains all.
+            index: The newest snapshot committed in the WAL.  Newer ones are neither counted nor deleted.
+
+        Returns:
+            The number of snapshots deleted.
+
+        Raises:
+            OSError: Disk I/O failed.
+        """
+
+
+# Internal: the MVCC store.  A base interface precedes those that extend it.
+
+
 class IReadView(Interface):
     """Read access to the MVCC store.  Revisions are positive integers; a new store is at revision 1."""
 
@@ -955,6 +1280,70 @@ class IReadView(Interface):
 
     def count(key: bytes, end: bytes | None, revision: int = 0) -> int:
         """Return the number of keys in a range at a revision.  Raises the same errors as `range`."""
+
+
+class IKV(IReadView):
+    """The MVCC key-value store: read transactions, a single writer, compaction and hashing."""
+
+    def read() -> ITransaction:
+        """Begin a read transaction at the current revision.  Later compactions wait for it to end."""
+
+    def write() -> IWriteView:
+        """Begin a write transaction.  The previous write transaction must have ended."""
+
+    def get(key: bytes) -> bytes | None:
+        """Return a key's current ``mvccpb.KeyValue``, encoded, or ``None`` if the key does not exist."""
+
+    def number(key: bytes, field: str) -> int:
+        """
+        Return a key's current version, create revision or mod revision without reading its record.
+
+        Args:
+            key: The key to look up.
+            field: The ``mvccpb.KeyValue`` field: ``version``, ``create_revision`` or ``mod_revision``.
+
+        Returns:
+            The field's value, or 0 if the key does not exist.
+        """
+
+    def put(key: bytes, value: bytes, lease: int = 0) -> int:
+        """Write one key in a transaction of its own, and return the store's new revision."""
+
+    def compact(revision: int) -> Work[None]:
+        """
+        Delete the records that are visible only to reads below ``revision``.
+
+        Such reads fail as soon as this is called.  The returned `Work` waits for earlier read transactions
+        and hashes, then deletes the records.  An unfinished compaction resumes after a restart.
+
+        Raises:
+            CompactedError: ``revision`` is at or below the compact revision.
+            FutureRevisionError: ``revision`` is above the current one.
+        """
+
+    def hash(revision: int) -> Work[KeyValueHash]:
+        """
+        Hash the key history up to ``revision`` (0 for the current one), as of the time of this call.
+
+        The result is a `twistedetcd.mvcc.hash.KeyValueHash`.
+
+        Raises:
+            CompactedError: ``revision`` is below the compact revision.
+            FutureRevisionError: ``revision`` is above the current one.
+        """
+
+
+class KeyValueHash(NamedTuple):
+    """A hash, and the revisions that it covers."""
+
+    hash: int
+    compact_revision: int
+    revision: int
+
+    @property
+    def hash_of_older_releases(self) -> int:
+        """The hash that releases up to 0.2.0 compute for the same records."""
+        return self.hash
 
 
 class ITransaction(IReadView):
@@ -1037,68 +1426,110 @@ class IWriteView(ITransaction):
         """`delete` each key in order, and return how many existed.  Pass no more than one slice of work."""
 
 
-class KeyValueHash(NamedTuple):
-    """A hash, and the revisions that it covers."""
+class IOverlay(Interface):
+    """A write buffer over a backend: reads see committed data merged with uncommitted writes."""
 
-    hash: int
-    compact_revision: int
-    revision: int
+    def get(bucket: bytes, key: bytes) -> bytes | None:
+        """Return the value of a key, or ``None`` if it does not exist."""
 
-    @property
-    def hash_of_older_releases(self) -> int:
-        """The hash that releases up to 0.2.0 compute for the same records."""
-        return self.hash
+    def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over pairs in [``start``, ``end``) in key order.  A write invalidates the iterator."""
 
-
-class IKV(IReadView):
-    """The MVCC key-value store: read transactions, a single writer, compaction and hashing."""
-
-    def read() -> ITransaction:
-        """Begin a read transaction at the current revision.  Later compactions wait for it to end."""
-
-    def write() -> IWriteView:
-        """Begin a write transaction.  The previous write transaction must have ended."""
-
-    def get(key: bytes) -> bytes | None:
-        """Return a key's current ``mvccpb.KeyValue``, encoded, or ``None`` if the key does not exist."""
-
-    def number(key: bytes, field: str) -> int:
+    def put(bucket: bytes, key: bytes, value: bytes) -> None:
         """
-        Return a key's current version, create revision or mod revision without reading its record.
+        Set the value of a key.
+
+        All writes of one raft entry are committed to the backend in the same batch.
+        """
+
+    def delete(bucket: bytes, key: bytes) -> None:
+        """Delete a key if it exists."""
+
+
+# Internal: watches and leases.
+
+
+class IWatchable(Interface):
+    """
+    The dispatcher that delivers the store's events to watches.
+
+    Events are not buffered for an unsynced watch, one that starts at a past revision or has a slow receiver.
+    Such a watch catches up from the store's history without delaying the others.
+    """
+
+    revision = Attribute("Changes up to this revision were delivered to every synced watch.")
+
+    def watch(
+        key: bytes,
+        end: bytes | None,
+        receiver: IWatchReceiver,
+        start: int = 0,
+        name: Any = None,
+        options: events.Options | None = None,
+    ) -> watch_index.Watch:
+        """
+        Create a watch on a range of keys.
 
         Args:
-            key: The key to look up.
-            field: The ``mvccpb.KeyValue`` field: ``version``, ``create_revision`` or ``mod_revision``.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            receiver: The `IWatchReceiver` for the events.  It may have any number of watches.
+            start: The first revision to deliver (past, current or future); 0 for the store's next revision.
+            name: Any state that the receiver wants to keep with the watch, such as an identifier.
+            options: A `twistedetcd.mvcc.events.Options`; ``None`` for all events, without previous values.
 
         Returns:
-            The field's value, or 0 if the key does not exist.
+            An `IWatch`.  If ``start`` is already compacted, `IWatchReceiver.compacted` is called shortly.
         """
 
-    def put(key: bytes, value: bytes, lease: int = 0) -> int:
-        """Write one key in a transaction of its own, and return the store's new revision."""
+    def cancel(watch: watch_index.Watch) -> None:
+        """Cancel a watch immediately.  Does nothing if the watch has already ended."""
 
-    def compact(revision: int) -> Work[None]:
+    def resume(receiver: IWatchReceiver) -> None:
+        """Resume delivery to a receiver that can accept events again after backpressure."""
+
+    def publish() -> None:
+        """Deliver newly committed events.  Called after each batch of raft entries is applied."""
+
+    def work() -> Work[None]:
+        """Deliver the backlog of events incrementally, until no more can be delivered for now."""
+
+
+class IWatch(Interface):
+    """A server-side watch on a range of keys, created by `IWatchable.watch`."""
+
+    name = Attribute("The receiver's own state for this watch, as passed to `IWatchable.watch`.")
+    key = Attribute("The start of the watched range, inclusive.")
+    end = Attribute("The end of the watched range, as in `IReadView.range`.")
+    next = Attribute("Events below this revision were delivered or are not wanted.  Exact while unsynced.")
+    synced = Attribute("Whether the watch has caught up to `IWatchable.revision` and has no events pending.")
+
+
+class IWatchReceiver(Interface):
+    """
+    The consumer of events for one or more watches.
+
+    It is called between reactor iterations, never reentrantly from `IWatchable`, so it may call `IWatchable`.
+    Each watch gets revisions in ascending order without gaps, and all events of a revision in one call.
+    """
+
+    ready = Attribute("Whether the receiver can accept more events.")
+
+    def changed(watches: Sequence[watch_index.Watch], batch: events.Batch) -> Sequence[watch_index.Watch]:
         """
-        Delete the records that are visible only to reads below ``revision``.
+        Handle a batch of events for keys in the watched range.
 
-        Such reads fail as soon as this is called.  The returned `Work` waits for earlier read transactions
-        and hashes, then deletes the records.  An unfinished compaction resumes after a restart.
+        Args:
+            watches: The receiver's watches that the events are for.  All have the same range and options.
+            batch: A `twistedetcd.mvcc.events.Batch`: encoded events of whole revisions, in order.
 
-        Raises:
-            CompactedError: ``revision`` is at or below the compact revision.
-            FutureRevisionError: ``revision`` is above the current one.
+        Returns:
+            The watches that could not accept the batch because of backpressure.  They get no further events
+            until `IWatchable.resume`, then catch up from the store's history, starting with this batch.
         """
 
-    def hash(revision: int) -> Work[KeyValueHash]:
-        """
-        Hash the key history up to ``revision`` (0 for the current one), as of the time of this call.
-
-        The result is a `twistedetcd.mvcc.hash.KeyValueHash`.
-
-        Raises:
-            CompactedError: ``revision`` is below the compact revision.
-            FutureRevisionError: ``revision`` is above the current one.
-        """
+    def compacted(watch: watch_index.Watch, compact_revision: int) -> None:
+        """Handle a watch that was cancelled because its next revision was compacted.  No events follow."""
 
 
 class ILessor(Interface):
@@ -1229,370 +1660,7 @@ class ILessor(Interface):
         """Return the IDs of all leases.  On the primary they are sorted by expiry, earliest first."""
 
 
-class IWatch(Interface):
-    """A server-side watch on a range of keys, created by `IWatchable.watch`."""
-
-    name = Attribute("The receiver's own state for this watch, as passed to `IWatchable.watch`.")
-    key = Attribute("The start of the watched range, inclusive.")
-    end = Attribute("The end of the watched range, as in `IReadView.range`.")
-    next = Attribute("Events below this revision were delivered or are not wanted.  Exact while unsynced.")
-    synced = Attribute("Whether the watch has caught up to `IWatchable.revision` and has no events pending.")
-
-
-class IWatchReceiver(Interface):
-    """
-    The consumer of events for one or more watches.
-
-    It is called between reactor iterations, never reentrantly from `IWatchable`, so it may call `IWatchable`.
-    Each watch gets revisions in ascending order without gaps, and all events of a revision in one call.
-    """
-
-    ready = Attribute("Whether the receiver can accept more events.")
-
-    def changed(watches: Sequence[watch_index.Watch], batch: events.Batch) -> Sequence[watch_index.Watch]:
-        """
-        Handle a batch of events for keys in the watched range.
-
-        Args:
-            watches: The receiver's watches that the events are for.  All have the same range and options.
-            batch: A `twistedetcd.mvcc.events.Batch`: encoded events of whole revisions, in order.
-
-        Returns:
-            The watches that could not accept the batch because of backpressure.  They get no further events
-            until `IWatchable.resume`, then catch up from the store's history, starting with this batch.
-        """
-
-    def compacted(watch: watch_index.Watch, compact_revision: int) -> None:
-        """Handle a watch that was cancelled because its next revision was compacted.  No events follow."""
-
-
-class IWatchable(Interface):
-    """
-    The dispatcher that delivers the store's events to watches.
-
-    Events are not buffered for an unsynced watch, one that starts at a past revision or has a slow receiver.
-    Such a watch catches up from the store's history without delaying the others.
-    """
-
-    revision = Attribute("Changes up to this revision were delivered to every synced watch.")
-
-    def watch(
-        key: bytes,
-        end: bytes | None,
-        receiver: IWatchReceiver,
-        start: int = 0,
-        name: Any = None,
-        options: events.Options | None = None,
-    ) -> watch_index.Watch:
-        """
-        Create a watch on a range of keys.
-
-        Args:
-            key: The start of the range, inclusive.
-            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
-            receiver: The `IWatchReceiver` for the events.  It may have any number of watches.
-            start: The first revision to deliver (past, current or future); 0 for the store's next revision.
-            name: Any state that the receiver wants to keep with the watch, such as an identifier.
-            options: A `twistedetcd.mvcc.events.Options`; ``None`` for all events, without previous values.
-
-        Returns:
-            An `IWatch`.  If ``start`` is already compacted, `IWatchReceiver.compacted` is called shortly.
-        """
-
-    def cancel(watch: watch_index.Watch) -> None:
-        """Cancel a watch immediately.  Does nothing if the watch has already ended."""
-
-    def resume(receiver: IWatchReceiver) -> None:
-        """Resume delivery to a receiver that can accept events again after backpressure."""
-
-    def publish() -> None:
-        """Deliver newly committed events.  Called after each batch of raft entries is applied."""
-
-    def work() -> Work[None]:
-        """Deliver the backlog of events incrementally, until no more can be delivered for now."""
-
-
-class IImage(Interface):
-    """A serialized database snapshot, to be streamed to a peer or a client."""
-
-    size_bytes = Attribute("The total size of the snapshot.")
-
-    def chunks() -> Iterator[bytes]:
-        """Iterate over the snapshot in chunks of bounded size, each produced within one step of `Work`."""
-
-    def close() -> None:
-        """Release the snapshot's resources.  Called once, whether or not the snapshot was sent."""
-
-
-class IImageSink(Interface):
-    """The destination of a database snapshot from a peer.  `finish`, `abort` or any exception closes it."""
-
-    def write(chunk: bytes) -> Deferred[None] | None:
-        """
-        Write the next chunk of the snapshot.  Only an `IRecordStreamCarrier` needs to look at the result.
-
-        Raises:
-            MemberError: The snapshot is unusable; the sink is closed.
-            OSError: Disk I/O failed; the sink is closed.
-        """
-
-    def finish() -> Deferred[None]:
-        """
-        Complete the transfer after the last chunk of the snapshot was written.
-
-        Returns:
-            A Deferred that fires once the snapshot is durable and raft has been notified of it.
-
-        Raises:
-            MemberError: The snapshot is unusable.
-            OSError: Disk I/O failed.
-        """
-
-    def abort() -> None:
-        """Discard the partially received snapshot after an interrupted transfer."""
-
-
-class IRaftReceiver(Interface):
-    """The member's callbacks for its peer transport, never invoked from within a call to the transport."""
-
-    member_id = Attribute("The ID of this member.")
-    cluster_id = Attribute("The ID of this cluster.  The transport must reject peers from other clusters.")
-
-    def admit(sender: int) -> None:
-        """
-        Check that a peer may communicate with this member.  Call this before delivering anything from it.
-
-        Raises:
-            MemberRemovedError: The peer was removed from the cluster.  The transport must notify it.
-        """
-
-    def receive(message: Message) -> None:
-        """
-        Process a raft message from a peer.  An invalid or unexpected message is logged and dropped.
-
-        Raises:
-            MemberRemovedError: The sender was removed from the cluster.  The transport must notify it.
-        """
-
-    def received() -> None:
-        """Signal the end of a batch of messages that arrived together, after passing each to `receive`."""
-
-    def receive_snapshot(message: Message) -> IImageSink:
-        """
-        Return a sink for an incoming database snapshot.  Raft gets ``message`` once the transfer completes.
-
-        Raises:
-            EtcdError: The snapshot is rejected.
-            MemberError: The disk has no space for a record stream.
-            OSError: Disk I/O failed.
-        """
-
-    def unreachable(member: int) -> None:
-        """Report that messages to a peer were lost."""
-
-    def snapshot_sent(member: int, delivered: bool) -> None:
-        """Report whether a snapshot was delivered to a peer.  Called once for each `send_snapshot`."""
-
-    def removed() -> None:
-        """Handle a peer's notification that this member was removed from the cluster."""
-
-    def answer(sender: int, kind: str, body: bytes) -> Deferred[bytes]:
-        """
-        Handle an RPC that a peer made with `IPeerTransport.ask`, and return the response body.
-
-        Raises:
-            EtcdError: The RPC is rejected.  The peer's `IPeerTransport.ask` fails with this error.
-        """
-
-
-class DirectoryIdentities(NamedTuple):
-    """The data directory identities in a handshake.  Both are empty from etcd and from earlier releases."""
-
-    sender: str = ""
-    """The identity of the sender's directory."""
-    recipient: str = ""
-    """The identity that the sender remembers for the recipient; empty if they have never met."""
-
-
-class IVersionReporter(Interface):
-    """An `IRaftReceiver` whose etcd version changes with its cluster's. Transports may ignore it."""
-
-    def get_server_version() -> str:
-        """Return the etcd version to state in a handshake now, such as ``3.7.4``."""
-
-
-class IConnectionObserver(Interface):
-    """
-    An `IRaftReceiver` that limits the writes which it has in flight to its leader.
-
-    A transport that does not use this works, but lost writes then delay later ones until they time out.
-    """
-
-    def proposals_lost(member: int) -> None:
-        """
-        Report that the connection which carried ``PROP`` messages to a peer has closed.
-
-        Report every such connection, even if its messages may have arrived. Do not report a full send queue,
-        because the member responds by sending more.
-        """
-
-
-class IDirectoryChecker(Interface):
-    """
-    An `IRaftReceiver` that recognizes a member which has lost its data, and with it its votes.
-
-    A transport that does not use this works, but lets such a member vote again.
-    """
-
-    def directory_identities(peer: int) -> DirectoryIdentities:
-        """Return the identities to send to a peer.  Ask again for each connection."""
-
-    def check_directories(peer: int, presented: DirectoryIdentities) -> str:
-        """
-        Check the identities that a peer has sent, and remember its own if they match.
-
-        Call this after every other check of the handshake, including `IRaftReceiver.admit`.
-
-        Returns:
-            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
-        """
-
-
-class IOriginChecker(Interface):
-    """
-    An `IRaftReceiver` that recognizes a member with the right IDs but other data, as after two restores.
-
-    A transport that does not use this works, but lets such members serve different data as one cluster.
-    """
-
-    def get_origin() -> str:
-        """Return the ASCII text to send to a peer, which may be empty.  Ask again for each connection."""
-
-    def check_origin(peer: int, presented: str) -> str:
-        """
-        Check the origin that a peer has sent, or an empty string if it has sent none.
-
-        Call this after `IRaftReceiver.admit`, and before `IDirectoryChecker.check_directories`.
-
-        Returns:
-            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
-        """
-
-
-class IPeerTransport(Interface):
-    """
-    The transport for raft messages, snapshots and RPCs between this member and its peers.
-
-    Sending never blocks or raises; failures are reported to the `IRaftReceiver`.  Each peer's send queue is
-    bounded.  When it overflows, messages are dropped and the peer is reported unreachable.
-    """
-
-    def start(receiver: IRaftReceiver) -> None:
-        """Start listening for peers and connecting to them."""
-
-    def stop() -> Deferred[None]:
-        """
-        Close all connections, failing peer RPCs in flight and closing snapshots that are being sent.
-
-        Returns:
-            A Deferred that fires once every connection is closed.
-        """
-
-    def add_peer(member: int, urls: Sequence[str]) -> None:
-        """Add a peer, or update the URLs of an existing peer."""
-
-    def remove_peer(member: int) -> None:
-        """Disconnect from a peer and drop the messages queued for it."""
-
-    def send(messages: Sequence[Message]) -> None:
-        """
-        Send raft messages other than snapshots.
-
-        Delivery is at most once.  Messages to one peer arrive in order within a connection, but heartbeats
-        and votes are never queued behind appends.
-
-        Raft resends lost appends, but not the writes that a follower forwards in a ``MessageType.PROP``
-        message: their clients time out.  A transport may therefore give those messages a longer queue, which
-        the others overtake.  They then keep their order only among themselves, and the transport may drop
-        those that would arrive too late for their clients.
-
-        A message to a peer that was never added is dropped unless that peer has contacted this member.  The
-        exception exists because a joining member knows its peers only from their messages.
-        """
-
-    def send_snapshot(message: Message, image: IImage) -> None:
-        """Send a snapshot without blocking other traffic, then call `IRaftReceiver.snapshot_sent`."""
-
-    def ask(member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """
-        Make an RPC to a peer, outside the raft protocol, and return the response body.
-
-        Args:
-            member: The peer's member ID.
-            kind: The name of the RPC, a single word.
-            body: The encoded request.
-            timeout_seconds: Time to wait for the response.
-
-        Raises:
-            EtcdError: The peer's error, or `TimeoutError` if no response arrived in time, for any reason.
-                If the request cannot be sent, it should fail at once, so that the caller can try again.
-        """
-
-    def active_since(member: int) -> float | None:
-        """
-        Return the reactor time since which a peer has been continuously connected, or ``None`` if inactive.
-
-        A closed connection must be reflected immediately, because the safety check for member removal relies
-        on this value.  An unresponsive peer may be reported as connected for a few more seconds.
-        """
-
-
-class IRecipientChecker(Interface):
-    """
-    Optional interface of a peer transport that passes an RPC only to the member that it was made to.
-
-    That must hold even if another member now listens at the recipient's URL.  A leader can then take a
-    follower's lease renewals as proof that the follower recognizes it, which saves a round of heartbeats.
-    """
-
-
-class IRecordStreamCarrier(Interface):
-    """
-    Optional interface of a peer transport that can carry a snapshot as a record stream, which is much faster.
-
-    Such a transport makes three more promises.  It sends the snapshot message with its ``context``.  It does
-    not rely on `IImage.size_bytes`, which is only an estimate.  And when `IImageSink.write` returns a
-    Deferred, it reads no more from the peer until that fires.
-    """
-
-    def can_stream_to(member: int) -> bool:
-        """Return whether a snapshot for this peer would be sent with those promises."""
-
-
-class PeerStatistics(NamedTuple):
-    """Traffic statistics for one peer, accumulated since this member started."""
-
-    active: bool
-    """Whether all connections to the peer are established."""
-    sent_bytes: int
-    received_bytes: int
-    sent_failures: int
-    """Number of times that outgoing data for the peer was dropped."""
-    round_trips: Sequence[tuple[float, int]]
-    """Cumulative histogram of round-trip times: (upper bound in seconds, count) pairs, ending at infinity."""
-    round_trip_seconds: float
-    """The sum of all round-trip times."""
-    disconnections: int = 0
-    """Number of times that the peer went from active to inactive."""
-    received_failures: int = 0
-    """Number of times that data from the peer was truncated or could not be decoded."""
-
-
-class IPeerObservatory(Interface):
-    """A peer transport that exposes traffic metrics."""
-
-    def statistics() -> Mapping[int, PeerStatistics]:
-        """Return the statistics of the current peers, keyed by member ID."""
+# Internal: metrics.
 
 
 class ILogObservatory(Interface):
@@ -1620,45 +1688,3 @@ class ILeaseObservatory(Interface):
 
     ttls = Attribute("A `twistedetcd.util.statistics.Histogram` of the TTLs that were granted.")
     renewed = Attribute("Number of lease renewals processed by this member.")
-
-
-class IHTTPCarrier(Interface):
-    """A peer transport that also serves HTTP/1.1 on its peer URLs, as etcd does."""
-
-    http = Attribute("Optional protocol factory for HTTP/1.1 connections; set before `IPeerTransport.start`.")
-
-
-class IPeerTransportFactory(Interface):
-    """
-    A plugin that creates peer transports.  It must also provide `twisted.plugin.IPlugin`.
-    """
-
-    name = Attribute("The lower-case name that selects this plugin in ``--peer-transport``.")
-    help = Attribute("One-line description of the transport.")
-    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
-
-    def open(config: Config, reactor: Any, **options: Any) -> IPeerTransport:
-        """
-        Create a member's transport.  It must not listen or connect before `IPeerTransport.start`.
-
-        Args:
-            config: The member's `twistedetcd.config.Config`.
-            reactor: The reactor to run on.  Its timers use a monotonic clock; the global reactor's may not.
-            options: The parsed options that the user set, with hyphens in names replaced by underscores.
-        """
-
-
-class IPeerNetworkFactory(IPeerTransportFactory):
-    """
-    Optional interface for a transport whose peer URLs are not reached over TCP.
-
-    A member without data has no transport yet, and uses HTTP to join its cluster or to find the seeds.
-    Without this interface, it dials and listens on the peer URLs as the default transport does.
-    """
-
-    def network(config: Config, reactor: Any, **options: Any) -> PeerNetwork:
-        """Return the means to dial and listen on peer URLs.  The arguments are those of ``open``."""
-
-
-RunInThread: TypeAlias = "Callable[[Callable[[], Any]], Deferred[Any]]"
-"""Runs a blocking callable in a thread (synchronously in tests) and returns a Deferred of its result."""

@@ -237,6 +237,8 @@ class Lock:
 
     async def __aenter__(self) -> HeldLock:
         held = await self.acquire()
+        # Python does not tell `__aexit__` which entry it ends.  Tasks share this lock, and a block that has
+        # lost it must not release the next block's acquisition, so the caller's frame identifies the block.
         self._ownership.enter_block(sys._getframe(1), held)
         return held
 
