@@ -199,7 +199,7 @@ class FilesTests(SynchronousTestCase):
     def test_missing_package_error_says_what_to_install(self) -> None:
         self.patch(berkeleydb, "db", None)
         error = self.assertRaises(BackendError, BerkeleyDBFactory().open, self.directory)
-        self.assertIn("install libdb5.3-dev, then pip install", str(error))
+        self.assertIn("install libdb5.3-dev, then pip install berkeleydb", str(error))
 
     def test_cache_bytes_option_accepts_only_valid_byte_counts(self) -> None:
         parse = BerkeleyDBFactory.options["cache-bytes"].parse

@@ -451,6 +451,6 @@ class BerkeleyDBFactory:
         if db is None:
             raise BackendError(
                 "the berkeleydb backend requires the berkeleydb package: install libdb5.3-dev, then "
-                "pip install '.[berkeleydb]' in a twistedetcd checkout"
+                "pip install berkeleydb"
             )
         return BerkeleyDBBackend(directory, **options)
