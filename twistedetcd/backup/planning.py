@@ -116,6 +116,10 @@ def _require_keys(history: BackupHistory, incomplete: Sequence[_Option], errors:
     """
     Raise `BackupKeyError` if a timeline whose key is missing gets further than every ``incomplete`` option.
 
+    For example, if one member uploaded up to revision 500 with a known key, and another up to 510 with a
+    missing key, a restore of the latest state asks for that key.  If the second member stopped at 490, the
+    restore proceeds, and warns of the timeline that it could not read.
+
     ``errors`` say why readable timelines have no plan at all.  The message quotes the first.
     """
     reached_index = max((one.plan.goal.last_index for one in incomplete), default=-1)

@@ -53,8 +53,13 @@ STARTUP_GRACE_SECONDS = 15.0  # A member starts with the lag of its downtime, wh
 INCIDENT_REMINDER_SECONDS = 900.0
 """How long an incident is counted every minute: a single increase right after a start escapes alert rules."""
 STOP_TIMEOUT_SECONDS = 5.0
+"""How long a clean stop may spend on uploading the last writes.  The next start resumes the backup."""
 FIRST_SNAPSHOT_WAIT_SECONDS = 3.0
-"""With `STOP_TIMEOUT_SECONDS` and a leader's one second, a stop still fits the 10 s of ``docker stop``."""
+"""
+How long a clean stop may also spend on the first snapshot, or on the next snapshot if that is due.
+
+With `STOP_TIMEOUT_SECONDS` and a leader's one second, a stop still fits the 10 s of ``docker stop``.
+"""
 _STOPPING_POLL_SECONDS = 0.02  # `POLL_SECONDS` would be most of a short program's run time.
 
 

@@ -1,4 +1,14 @@
-"""Whether a history has continued after another one began with its data, as beside a drill."""
+"""
+Whether a history has continued after another one began with its data, as beside a drill.
+
+Suppose that history B was restored from A.  B replaces A only if A has really ended, and was not just cut
+off.  To find that out, an automatic restore records how many files each of A's members had uploaded.  So does
+``backup keep``.  If no member of A has uploaded a later file, A has ended.  One later file from a member
+leaves that unclear, and two or more show that A has continued.
+
+A manual restore and a recovery record no counts, so times are compared instead.  A has ended if its backup
+stops at most `OVERLAP_MS_MIN` after B began, and has continued if it stops over `OVERLAP_MS_MAX` after.
+"""
 
 from __future__ import annotations
 
