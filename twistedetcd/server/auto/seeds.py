@@ -18,7 +18,13 @@ class Seeds:
     """
     The members that ``--initial-cluster`` lists, recognized by their peer URLs.
 
-    Empty seeds form a new cluster.  That is safe only if the old one cannot work without them.
+    Empty seeds form a new cluster.  That is safe only if the old one cannot work without them.  If the voters
+    that are not seeds had a quorum by themselves, they would continue the old cluster beside the new cluster.
+
+    With three seeds, `may_vote` allows six voters: the quorum is four, and only three voters are not seeds.
+    Even so, the manual asks for at most five.  While a cluster of six replaces one of its seeds, it has only
+    five voters, so the quorum drops to three.  The three voters that are not seeds are then a quorum.  If the
+    other two seeds lost their disks at that moment, there could be two clusters.
 
     Attributes:
         peer_urls: The URLs of each seed, sorted.  The first seed forms the cluster.
