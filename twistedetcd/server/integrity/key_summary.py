@@ -24,7 +24,8 @@ LATER_SLICES_MAX = 50
 """
 The slices of later records that a member reads at most, or about two seconds of the fastest writes.
 
-A member that is further ahead gives no checksum, because it might have to read its whole store.
+That is 50,000 changes or 200 MB.  A member that is further ahead gives no checksum, because it might have to
+read its whole store.
 """
 
 _SUMMARY_FORMAT = Struct(">QQ?QQ")  # revision, compact revision, whether there is a checksum, the checksum

@@ -22,7 +22,11 @@ from twistedetcd.server.storage.quota import HEADROOM_LIMIT_SHARE
 
 # Shares of the quota.
 START_SHARE = HEADROOM_LIMIT_SHARE
-"""The last tenth takes the writes that arrive while space is made. NOSPACE is cleared below this too."""
+"""
+The last tenth takes the writes that arrive while space is made.
+
+NOSPACE is cleared below this too. With less free space, the next writes would raise the alarm again.
+"""
 TARGET_SHARE = 0.7
 """A compaction stops here, so that ``undo`` reaches about as far back as the quota allows."""
 WORTHWHILE_SHARE = 0.05
@@ -229,7 +233,8 @@ Rows = Sequence[tuple[Callable[[Situation], object], _Outcome]]
 DEFRAGMENTATION_ROWS: Rows[bool] = (
     (lambda it: not it.demand.needs_space, False),
     (lambda it: it.write_cannot_fit, False),
-    # Only a compaction leaves gaps, so a second copy without one would change nothing.
+    # Only a compaction leaves gaps, so a second copy without one would change nothing. A store that was only
+    # filled with new keys therefore raises NOSPACE without a defragmentation.
     (lambda it: it.remedies.deleted_bytes < NOTICEABLE_SHARE * it.demand.quota_bytes, False),
     (lambda it: it.remedies.seconds_since_failure < FAILURE_RETRY_SECONDS, False),
     (lambda it: it.remedies.sparse_bytes >= SPARSE_SHARE * it.demand.quota_bytes, True),
