@@ -1,7 +1,8 @@
-# docs/kubernetes.md explains these values.
+# docs/kubernetes.md has the procedures that use these values.
 # `helm upgrade --reuse-values` omits keys that the installed chart lacked, so the templates repeat their defaults.
 
 # Fixed at installation. The objects are named after the release, RELEASE-nameOverride, or fullnameOverride.
+# Set one of the two in a subchart.
 nameOverride: ""
 fullnameOverride: ""
 # For all objects and pods.
@@ -24,8 +25,10 @@ dnsCacheSeconds: 30
 # An upgrade that restarts pods is refused while one is not ready, unless this is the release's new revision.
 repairRevision: 0
 
-# Fixed at installation.
+# Fixed at installation, because members store their peer URLs.
 clusterDomain: cluster.local
+# Fixed at installation, because Kubernetes cannot change a StatefulSet's claim template.
+# The chart notices a change of size only if both sizes are whole numbers of Gi. Kubernetes refuses any other.
 storage:
   # Four times the quota of 2 GiB, plus 1 GB.
   size: 10Gi
@@ -37,7 +40,7 @@ tls:
   clientSecret: ""
   # With clientSecret, require client certificates that its ca.crt has signed.
   clientCertAuth: true
-  # Fixed at installation. Its CA must sign only member certificates.
+  # Fixed at installation, because members store their peer URLs. Its CA must sign only member certificates.
   peerSecret: ""
 
 # An existing Secret. Whenever a pod starts and authentication is off, it sets root's password and enables it.
@@ -68,7 +71,8 @@ serviceAccount:
   # Such as eks.amazonaws.com/role-arn, for access to S3.
   annotations: {}
 
-# For the Prometheus Operator. The labels are those by which your Prometheus selects such objects.
+# Give the Prometheus Operator the metrics, and the alert rules of docs/deployment.md.
+# The labels are those by which your Prometheus selects such objects.
 podMonitor:
   enabled: false
   labels: {}
@@ -76,6 +80,7 @@ prometheusRule:
   enabled: false
   labels: {}
 
+# Serves the console at http://127.0.0.1:2379/console/, after `kubectl port-forward etcd-0 2379`.
 console:
   enabled: false
 
@@ -101,6 +106,7 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 
+# Like storage.size, the defaults suit the default quota and 900,000 keys.
 resources:
   requests:
     cpu: 250m
