@@ -1,4 +1,10 @@
-"""The bounds of the soak, and whether a member stayed within them."""
+"""
+The bounds of the soak, and whether a member stayed within them.
+
+The live heap is what ``malloc`` has allocated after a full garbage collection, less the unused space of
+dictionaries.  The soak measures the live heap in the middle of the run and at its end.  Both times, the
+cluster has the same leader, a compacted store and a complete backup.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -2,7 +2,20 @@
 Rehearses a member's restart, by opening a copy of its disk as a power loss would leave it.
 
 A fault restarts a member only a few times in a seed. By then the next commit or defragmentation has usually
-repaired what a bug left on the disk.
+repaired what a bug left on the disk. So a copy is opened after each start, each commit, and each renaming or
+removal of a file. The member itself keeps running, and the seed does exactly what it would do without the
+copies.
+
+A violation of one of these rules begins with ``after a power loss now, it would``:
+
+- The data directory opens, and Raft accepts its log.
+- The store has every commit that has ended. The facts in `summarize_state` are those that belong to its
+  index.
+- The WAL has the term, the vote and the entries that the member has promised to its peers.
+
+At each commit, the seed also compares the state in the member's memory with the state that belongs to its
+index. That finds what the installation of a snapshot has left behind. Such a violation begins with
+``has in memory``.
 """
 
 from __future__ import annotations

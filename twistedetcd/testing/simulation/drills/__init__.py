@@ -1,1 +1,5 @@
-"""Simulates one ordinary disturbance at a time. A call may fail only if the disturbance reached it."""
+"""
+Simulates one ordinary disturbance at a time. A call may fail only if the disturbance reached it.
+
+No write may be lost or applied twice.
+"""
