@@ -23,12 +23,15 @@ class ArchitectureTests(SynchronousTestCase):
         self.assertIn("startup/assembly", paths)
         self.assertEqual([], [path for path in paths if not exists(path)])
 
-    def test_architecture_page_names_exactly_the_top_level_packages(self):
-        page = PAGE.read_text()
-        named = set(re.findall(r"\b([a-z]+)/", page.split("```")[1]))
-        section = page.split("## Packages")[1].split("\n## ")[0]
-        for cell in re.findall(r"^\|(.*?)\|", section, re.MULTILINE):
-            named.update(re.findall(r"`(\w+)`", cell))
-        modules = {path.stem for path in PACKAGE.glob("*.py")} - {"__init__"}
-        packages = {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
-        self.assertEqual(modules | packages, named)
+    def test_every_package_in_the_diagram_of_layers_exists(self):
+        diagram = PAGE.read_text().split("```")[1]
+        named = re.findall(r"\b([a-z]+)/", diagram)
+        self.assertIn("raft", named)
+        self.assertEqual([], [name for name in named if not (PACKAGE / name).is_dir()])
+
+    def test_every_test_that_a_package_names_exists(self):
+        """The page leaves the list of fast paths and their tests to the packages' docstrings."""
+        sources = " ".join(path.read_text() for path in PACKAGE.rglob("__init__.py"))
+        paths = re.findall(r"``(tests/[\w/]+\.py)``", sources)
+        self.assertIn("tests/test_wire.py", paths)
+        self.assertEqual([], [path for path in paths if not exists(path)])

@@ -8,6 +8,14 @@ and call `RawNode.apply_conf_change` for each membership change among them; then
 The driver also applies the entries of all earlier Readys before it steps a MsgSnap; otherwise an older
 membership change would be applied to the snapshot's configuration. It never compacts the log beyond the
 applied index that it has reported to Raft.
+
+The driver must also report the result of every snapshot that it sends. Messages attest to the persisted
+state, so only a leader may send them before it has persisted. A member's own vote and a leader's own entries
+count only once persisted: they are self-addressed messages held until `RawNode.advance`.
+
+With ``Config.async_storage_writes``, Readys may overlap and there is no ``advance``. An acknowledgement is
+valid only in its own term, because an entry can be replaced and even restored while the write is in flight
+(``tests/vectors/async_aba.txt``).
 """
 
 from __future__ import annotations

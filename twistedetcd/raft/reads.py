@@ -80,6 +80,9 @@ def _is_confirmed_by_sender(raft: Raft, request: Message) -> bool:
     2. A member sends or forwards a request only to the leader of its own term, and terms never decrease.  So
        neither of the two had seen a later term than this leader's when the reads began.
     3. A later leader needs the vote of one of them, so it had committed nothing by then.
+
+    The first step requires that a follower never reuses a request's context for a later read, even after a
+    restart.  In a joint configuration, the two must be a quorum of both halves.
     """
     return raft.tracker.vote_result({raft.id: True, request.sender: True}) is VoteResult.WON
 

@@ -8,5 +8,5 @@ Safety depends on the order save, send, apply, advance in ``consensus.raftnode``
 that ``storage.committer`` writes with each batch. This package depends only on the plugin interfaces;
 `twistedetcd.startup.assembly` passes in their implementations.
 
-The subpackages are by subject, and import only downward, in the order that ``docs/architecture.md`` shows.
+The subpackages are by subject, and import only downward, in the order that ``setup.cfg`` lists.
 """

@@ -1,1 +1,5 @@
-"""Small utilities that know nothing of etcd's semantics."""
+"""
+Small utilities that know nothing of etcd's semantics.
+
+They include ordered maps, checksums, timers, sliced work, measurements and log events.
+"""

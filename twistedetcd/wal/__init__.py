@@ -7,4 +7,9 @@ a WAL.  `twistedetcd.testing.memory_wal` is a WAL for tests.
 
 The on-disk format is etcd's.  Writes and fsyncs are ordered so that a crash is safe at every step.  Repair
 never discards data that was once durable.
+
+A fast path, with the test that compares it with the general path:
+
+- The WAL scanner compares the headers of consecutive entries of one size instead of parsing them
+  (``tests/wal/test_record_properties.py``).
 """

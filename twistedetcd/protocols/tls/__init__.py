@@ -1,4 +1,11 @@
-"""TLS contexts, certificate loading and verification for both sides of a connection."""
+"""
+TLS contexts, certificate loading and verification for both sides of a connection.
+
+A fast path, with the test that compares it with the general path:
+
+- A socket read that is exactly one TLS record is decrypted with one call, and a write of one record goes
+  directly to an idle socket (``tests/protocols/tls/test_one_record.py``).
+"""
 
 from twistedetcd.protocols.tls.contexts import (
     TLS_VERSIONS_BY_NAME,
