@@ -9,5 +9,6 @@ packages use; `twistedetcd.testing.simulated_files` simulates crashes.  ``probe.
 
 ``paths.py`` replaces `os.path.exists` and its relatives, which take an I/O error for a missing file.
 
-WAL durability depends on this package.  It never retries a failed fsync.
+WAL durability depends on this package.  It never retries a failed fsync, because Linux marks the lost pages
+clean and a retry would falsely succeed.
 """

@@ -11,6 +11,9 @@ a record as the end of the WAL.
 
 Some storage exposes stale bytes instead of zeros after a power failure.  Bytes with neither a plausible
 length field nor a record header are therefore a torn tail too, unless a record follows them.
+
+A torn tail counts as corruption if the commit or applied index lies beyond the last readable entry. The
+check is in ``reading.py``.
 """
 
 from __future__ import annotations
