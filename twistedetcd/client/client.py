@@ -284,7 +284,8 @@ class EtcdClient(InspectionClient):
         """
         Run a function as an optimistic transaction (software transactional memory).
 
-        The function is rerun from the start if a key that it read is modified before the commit.
+        The function is rerun from the start if a key that it read is modified before the commit.  It is
+        also rerun if a compaction discards the revision that it was reading.
 
         Args:
             function: Called with a `Transaction`, through which it reads and writes keys.
@@ -485,6 +486,13 @@ def connect(
 ) -> EtcdClient:
     """
     Return a Twisted client for a cluster.  It connects on first use and fails over between endpoints.
+
+    If the client cannot connect, for example because of a bad certificate, it logs the error at once.  It
+    then keeps trying to connect until the call times out.
+
+    ``requires_leader`` decides what happens to a stream when its member has no leader.  By default, a watch
+    disconnects from that member and resumes by itself, and other streams stay open.  With ``True``, every
+    kind of stream is disconnected.  With ``False``, no stream is disconnected.
 
     Args:
         endpoints: ``HOST:PORT`` addresses or URLs, as a list or separated by commas.

@@ -49,7 +49,7 @@ class Mirror:
 
     Attributes:
         records: Maps each key to its ``KeyValue``.  It advances by whole revisions, and during a loop stays
-            at the revision of the event that was yielded last.
+            at the revision of the event that was yielded last.  It never shows half of a transaction.
     """
 
     def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:

@@ -26,7 +26,11 @@ OVERTIME_SECONDS_MAX = 2.0
 
 
 def seconds_until_timeout(timeout: float) -> float:
-    """Return how long a wait lasts before its overtime.  A ``timeout`` of 0 allows for one call."""
+    """
+    Return how long a wait lasts before its overtime.  A ``timeout`` of 0 allows for one call.
+
+    Without a quorum, that call can take the member's request timeout, which is 7 seconds by default.
+    """
     return timeout if timeout > 0 else CALL_TIMEOUT_SECONDS
 
 

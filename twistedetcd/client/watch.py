@@ -71,6 +71,10 @@ class Watch:
     The events of a key range, delivered exactly once and in order: ``async for event in watch``.
 
     A watch ends with `cancel`, at the end of its ``async with`` block, or once it is no longer referenced.
+    If you ``break`` out of a loop but keep a reference, the watch stays open, and your next loop over it
+    continues with the next event.
+
+    If more than 10,000 events or 32 MiB are unread, the watch stops receiving events until you catch up.
 
     Args:
         channel: The channel to the cluster.
