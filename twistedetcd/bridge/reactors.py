@@ -30,7 +30,11 @@ else:
 
 _reactor_log = Logger()
 _WAIT_SECONDS_MAX = 0.5
-"""Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it."""
+"""
+Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it.
+
+A fork can therefore delay one of the parent's calls by this time.
+"""
 
 # zope.interface loads this setting at the first TLS connection of a process, and raises RuntimeError if two
 # threads do so at once, such as a client's and an embedded member's.  So load it before they exist.

@@ -41,7 +41,11 @@ class Stream(handles.BaseStream[T]):
     """An iterator over watch, mirror or election updates. An interrupted or timed-out wait loses no item."""
 
     def next(self, timeout: float | None = None) -> T | None:
-        """Wait for the next item, or return ``None`` at the end."""
+        """
+        Wait for the next item, or return ``None`` at the end.
+
+        With a ``timeout`` of 0, this returns an item if one has already arrived.
+        """
         item = self._pop_buffered_item()
         try:
             while item is None and wait_for_reactor_job(self._make_wait_for_items_job(), timeout):

@@ -101,6 +101,7 @@ def serve(
     Args:
         config: The member's configuration, instead of ``options``.
         timeout: Seconds to wait for discovery, a locked data directory and a quorum; by default no limit.
+            An automatic restore adds 30 seconds, because it first watches the backup for that long.
         options: Flag names with underscores, such as ``data_dir="mine"``.
 
     Raises:
