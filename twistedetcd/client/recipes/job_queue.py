@@ -134,6 +134,12 @@ class JobQueue:
         """
         Claim the oldest free job, waiting for one if necessary, also through outages.
 
+        A take that is cancelled or times out uses no attempt, unless its client dies, is cut off for longer
+        than the TTL, or is closed during an outage.  In those cases the job returns after the TTL.
+
+        Idle consumers wait in line, and only the first watches for jobs.  If it dies, those behind it wait up
+        to 10 seconds.  Consumers that compete for a backlog pause after losing a race, for up to 16 seconds.
+
         Args:
             timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a job.
 

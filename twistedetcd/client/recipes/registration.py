@@ -44,7 +44,9 @@ class Registration:
     """
     A key that the client keeps in place until `close`, or the end of an ``async with`` block.
 
-    If another client overwrites the key, it is restored only once that client's key is gone.
+    If another client overwrites the key, it is restored only once that client's key is gone.  So if two
+    registrations use the same key, the later registration's value is stored until that registration ends.
+    But if the key is deleted, either registration may put it again, with its own value.
 
     Attributes:
         key: The registered key.

@@ -60,7 +60,8 @@ class Semaphore:
     Args:
         client: The client used for RPCs.
         name: The semaphore's name.
-        limit: The number of slots.  If holders disagree, the lowest limit applies.
+        limit: The number of slots.  If clients disagree, each obeys the lowest among its own limit and those
+            of the clients ahead of it.
         ttl_seconds: The lease TTL, after which the slot of a dead holder is released.
     """
 
