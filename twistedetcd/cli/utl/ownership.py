@@ -3,6 +3,17 @@ Makes root write to another user's directory as that user, so that a member can 
 
 Calling ``chown`` afterwards would miss an interrupted command, and would give away whatever a link in that
 directory points to.  If the user lacks an access that the command needs, the command runs as root and warns.
+
+Whose identity a command takes:
+
+- ``recover``, ``defrag``, ``migrate`` and ``convert``: the owner of ``member`` in the data directory.
+- ``snapshot restore``, ``backup restore`` and ``import``: the owner of the data directory or, if that is
+  missing, of its nearest existing parent.
+- ``backup keep`` and ``backup prune``: the owner of the timeline's directory or, if root owns that, of the
+  backup directory.
+
+Symbolic links are followed.  The command keeps Linux's ``CAP_DAC_READ_SEARCH``, if it has it, to read root's
+files.
 """
 
 from __future__ import annotations
