@@ -39,7 +39,17 @@ def disable_nagle(transport: Any) -> None:
 
 @_unless_reset()
 def enable_tcp_keepalive(transport: Any) -> None:
-    """Enable TCP keepalive so that a dead host is detected in minutes instead of two hours."""
+    """
+    Enable TCP keepalive so that a dead host is detected in minutes instead of two hours.
+
+    When the other host vanishes, Linux closes the connection:
+
+    - after 5 minutes, if this side has nothing to send;
+    - after about 16 minutes, if this side has data to send, as for a busy watch;
+    - after up to 30 minutes, if this side has data to send, and the other side had already stopped reading.
+
+    The sysctl ``net.ipv4.tcp_retries2`` changes the delays of 16 and 30 minutes.
+    """
     if not _is_tcp(transport):
         return
     transport.setTcpKeepAlive(True)

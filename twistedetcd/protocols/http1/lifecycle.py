@@ -93,7 +93,11 @@ from twistedetcd.protocols.port_memory import BlockedConnections, Reservation, R
 from twistedetcd.util.timer import Timer
 
 PIPELINED_BYTES_MAX = 64 * 1024
-"""Pipelined input that may wait behind a request in flight before the connection stops reading."""
+"""
+Pipelined input that may wait behind a request in flight before the connection stops reading.
+
+The parser may hold as much again, so about 128 KiB can wait.
+"""
 REQUEST_STALL_SECONDS = 60.0
 """How long a client may pause within a request that is not a stream; nginx's ``client_body_timeout``."""
 
