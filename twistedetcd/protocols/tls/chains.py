@@ -8,7 +8,19 @@ OpenSSL builds the chain and verifies it, and reports each error to `ChainVerifi
 2. The verified chain must satisfy Go's rules for the same matters (`twistedetcd.protocols.tls.constraints`).
 3. etcd refuses some other chains that OpenSSL accepts (`twistedetcd.protocols.tls.deviations`).  Earlier
    releases accepted those, so they cause only a warning.  A chain that also needs a waiver has never worked,
-   here or with etcd, and is rejected.
+   here or with etcd, and is rejected.  ``anyExtendedKeyUsage`` and a Latin-1 subject need a waiver.
+
+etcd accepts the following, but they are rejected here:
+
+- An RSA key below 2,048 bits, a client's or peer's P-224 key, and a wrong authority key identifier.
+- A certificate that has its issuer's subject and no key identifiers.
+- A chain that presents two intermediates of one name, the unusable one first.
+- A violated ``dirName`` constraint that is not critical, which etcd ignores.
+- A key usage without any bit, and a validity time that is not in UTC.
+- Among the subject alternative names, a URI with unusual punctuation, such as ``https://u%41@host/``, or an
+  ASN.1 tag above 30, if the chain also needs a waiver.
+- With TLS 1.2, an ECDSA server certificate whose key usage lacks ``digitalSignature``.
+- A chain to a revoked intermediate in the CA file, even if the client does not present it.
 
 ``tests/protocols/tls/comparison`` holds these rules to etcd's recorded verdicts.
 """

@@ -1,8 +1,19 @@
 """
 Finds deviations: properties for which etcd refuses a chain that is neither forged nor beyond its constraints.
 
-Examples are an Ed448 key and a negative serial number.  `twistedetcd.protocols.tls.chains` decides whether a
-deviation causes a warning or a rejection.
+`twistedetcd.protocols.tls.chains` decides whether a deviation causes a warning or a rejection.  These cause a
+warning, unless the chain also has a property that only etcd's rules allow:
+
+- Keys: Ed448, curves other than NIST's, compressed points, and RSA above 8,192 bits.
+- Signatures: SHA-224, and RSA-PSS with a salt that is not the size of the hash.
+- Issuers: an issuer name that differs from the CA's subject in case or string type, and a root with
+  ``keyCertSign`` but no ``basicConstraints``.
+- Names: the DNS name ``*``, malformed subject alternative names (SANs) and name constraints, and SANs without
+  a domain below a CA that has name constraints.
+- Critical extensions: ``nsCertType``, ``noCheck``, ``dirName`` constraints, and SANs without any DNS name,
+  IP address, email address or URI.
+- Encoding: negative serial numbers, ``UniversalString``, OIDs with a number of over 31 bits, malformed
+  extensions, and extensions in a version 1 certificate.
 """
 
 from __future__ import annotations
