@@ -13,6 +13,9 @@ So a failed call leaves its key to its lease, with two exceptions:
   longer wants it. As in etcd, this deletion can arrive after a repeated call has won. Deleting only a key
   that is not first would prevent that, but the abandoned lock would stay held while its lease is renewed.
 
+etcd tries to unlock after a failed call, so it leaves fewer keys behind. The drawback is that etcd can
+release a lock that the repeated call has just acquired.
+
 A standby may wait for longer than its token lives. If it failed at its turn, its key would stay first and
 block every other candidate. So the token is needed only for admission, and the user's permission to write
 the key is checked again at its turn.

@@ -4,7 +4,8 @@ Password hashing with bcrypt.
 A hash takes about 70 ms of CPU time, so it runs outside the reactor thread, behind a bounded queue.
 
 While logins arrive faster than they can be checked, the queue grows until each login reaches its front just
-before its deadline. Checking those would use all the CPU time and let no client in, so they are refused.
+before its deadline. Checking those would use all the CPU time and let no client in, so they are refused,
+with ``too many requests`` and the status ``UNAVAILABLE``. A login that can still succeed is checked instead.
 """
 
 from __future__ import annotations
