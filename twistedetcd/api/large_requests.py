@@ -1,4 +1,13 @@
-"""Decodes and checks large requests in slices, so that heartbeats and other calls continue meanwhile."""
+"""
+Decodes and checks large requests in slices, so that heartbeats and other calls continue meanwhile.
+
+That holds for gRPC and JSON alike.  A large transaction still pauses a member for these steps:
+
+- It is one log entry, and encoding, writing and sending that entry cannot be sliced.
+- The checks that protect Go etcd members are not sliced.
+- A member that runs an applier plugin decodes the transaction in one step.
+- Beyond `PENDING_BYTES_MAX`, it is checked in a single step.
+"""
 
 from __future__ import annotations
 

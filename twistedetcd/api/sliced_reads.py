@@ -1,4 +1,10 @@
-"""Serves the reads that may wait for a later turn, or take several turns."""
+"""
+Serves the reads that may wait for a later turn, or take several turns.
+
+A long read runs in slices, between other requests, so the large lists of one connection do not hold up
+another's.  All JSON clients on Unix sockets count as one connection.  Inspection and clients' hashes slow
+down while applications have long reads running, but lease expiry and corruption checks do not.
+"""
 
 from __future__ import annotations
 
