@@ -21,7 +21,8 @@ from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, script
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
-PAGES = sorted([README, ROOT / "CONTRIBUTING.md", *DOCS.glob("*.md")])
+CONTRIBUTOR_PAGES = [ROOT / name for name in ("CONTRIBUTING.md", "RELEASING.md", "tests/README.md")]
+PAGES = sorted([README, *CONTRIBUTOR_PAGES, *DOCS.glob("*.md")])
 MODULE = re.compile(r"python -m (twistedetcd\.[\w.]+)([^`\n]*)")
 SECONDS_MAX = 30.0
 
