@@ -23,6 +23,13 @@ class ArchitectureTests(SynchronousTestCase):
         self.assertIn("startup/assembly", paths)
         self.assertEqual([], [path for path in paths if not exists(path)])
 
+    def test_every_path_in_the_steps_for_adding_an_rpc_exists(self):
+        guide = (DOCS.parent / "CONTRIBUTING.md").read_text()
+        steps = guide.split("### Adding an RPC and its command")[1].split("\n## ")[0]
+        paths = re.findall(r"`([a-z_]+/[\w/.]*)`", steps)
+        self.assertIn("pb/rpcs.py", paths)
+        self.assertEqual([], [path for path in paths if not exists(path)])
+
     def test_every_package_in_the_diagram_of_layers_exists(self):
         diagram = PAGE.read_text().split("```")[1]
         named = re.findall(r"\b([a-z]+)/", diagram)

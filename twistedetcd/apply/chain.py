@@ -4,6 +4,9 @@ The chain of interceptors that committed requests pass through.
 Each interceptor is an `IApplier` that wraps the next. Alarms precede auth, so that a degraded cluster gives
 all clients the same error. Auth precedes quota, so that unauthorized clients cannot raise an alarm. The store
 comes last.
+
+Store sizes differ between members, so they must never decide an entry's result: a full member proposes an
+alarm instead.
 """
 
 from __future__ import annotations

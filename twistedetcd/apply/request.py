@@ -4,6 +4,9 @@ Encoding and decoding of replicated requests in Raft log entries.
 An entry is an ``InternalRaftRequest``: its header, then the one field that holds the request. Protobuf
 parsers disagree about duplicate fields, wrong wire types and padded varints, so requests are logged in their
 canonical encoding only.
+
+Requests, including forwarded ones, are re-encoded without unknown fields before they enter the log, so that
+all members decode them alike.
 """
 
 from __future__ import annotations

@@ -27,6 +27,12 @@ Invariants:
   append.
 - Identical calls produce identical Readys.
 
+A bug or lost disk write raises ``InvariantError``, which stops the member. Invalid peer or client input
+raises ``RaftError`` and changes nothing.
+
+The server persists one ``Ready`` at a time, and confirms reads with a quorum. Only the test vectors and the
+Raft simulation use asynchronous storage writes and lease-based reads.
+
 Differences from etcd-io/raft 3.6:
 
 - A single voter also defers reads until it commits an entry in its term, because its stored commit index may

@@ -2,6 +2,9 @@
 Dispatches Raft messages: checks each message's term, then selects a handler by role and message type.
 
 A role ignores the message types for which it has no handler.
+
+``python -m twistedetcd.testing.roles`` prints the handler for each message type and role. An empty cell means
+that the message is ignored; a star, that it is accepted only from configured members.
 """
 
 from __future__ import annotations

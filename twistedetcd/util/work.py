@@ -4,6 +4,14 @@ Cooperative execution of long-running operations.
 Reading, deleting or hashing a million keys at once would block the reactor.  Such an operation is a
 generator: each ``next()`` runs one bounded slice, and the generator's return value is the result.  The
 caller decides what runs between slices.  Most operations finish in their first slice.
+
+A member runs such operations in six schedulers (``server/scheduler.py``): for long reads and hashes,
+compactions, large requests, large entries, watches, and snapshots. They are separate so that each gets its
+own slice per turn, and because installing a snapshot must abort only the first two.
+
+Twisted's ``Cooperator`` does not suffice, because it advances all its iterators in one rotation. It neither
+limits how many jobs hold memory or a read transaction, nor rotates among connections. It also defers every
+job, whereas a job within its share runs at once.
 """
 
 from __future__ import annotations
