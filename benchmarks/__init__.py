@@ -5,4 +5,6 @@ Benchmarks that compare twistedetcd with etcd on the same machine; see ``python 
 ``--rows``, and `report` and `chart` format the saved `results`. The other modules are separate benchmarks.
 
 Every run must be validated, and no server may get a performance setting that the others do not.
+
+The modules ``dump``, ``inspection``, ``job_queue``, ``raft`` and ``verification`` measure those features.
 """

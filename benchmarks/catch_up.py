@@ -3,6 +3,8 @@ Measure how a distant member catches up while the leader serves reads: ``python 
 
 It needs root. Two members are near each other, and the third restarts after missing 20 MB of writes.
 The peers use mutual TLS.
+
+The reported time includes the start of the process.
 """
 
 from __future__ import annotations

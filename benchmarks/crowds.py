@@ -2,6 +2,9 @@
 Measure what a crowd of clients does to the leader of three members: ``python -m benchmarks.crowds``.
 
 While the crowd acts, a bystander puts a key at short intervals. Every case gets a new cluster.
+
+The TLS clients only complete a handshake, with elliptic-curve certificates. One Python process runs the whole
+crowd, so its own time counts too.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Operations on many keys at once, startup time, and memory use."""
+"""
+Operations on many keys at once, startup time, and memory use.
+
+For a snapshot, etcd sends its file as it is, while twistedetcd encodes and verifies every record.
+"""
 
 from __future__ import annotations
 

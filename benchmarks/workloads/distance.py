@@ -4,6 +4,8 @@ One client's latency on three members that are a round trip apart, with mutual T
 The client is on its member's host, so only peer traffic is delayed. The links carry IP packets, so they treat
 any number of connections alike, and add no buffering to them. All clusters run at once and take short turns,
 because a machine's speed drifts by more than the servers differ.
+
+The figures are medians of twelve such turns.
 """
 
 from __future__ import annotations

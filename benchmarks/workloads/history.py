@@ -1,4 +1,8 @@
-"""The CPU time of maintenance on a store that is mostly history, written in no order."""
+"""
+The CPU time of maintenance on a store that is mostly history, written in no order.
+
+The store is in the page cache before each job of a running member, except the cold compaction.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""What maintenance jobs do to the latency of small requests, on the store of the group ``history``."""
+"""
+What maintenance jobs do to the latency of small requests, on the store of the group ``history``.
+
+The snapshot is saved on the member's own disk.
+
+``--keys=1000000`` measures ten times the default size.
+"""
 
 from __future__ import annotations
 

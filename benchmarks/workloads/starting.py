@@ -1,4 +1,9 @@
-"""The CPU time that the server and the tools need to start."""
+"""
+The CPU time that the server and the tools need to start.
+
+Importing Python modules takes most of twistedetcd's start, while etcd's first put waits for a random election
+delay of up to a second.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Three members with mutual TLS and few clients, as in production. CPU time is the
 
 A managed cluster also manages its membership and backs up to a directory. etcd has neither feature, and runs
 as it does in the plain rows.
+
+kube-apiserver has all three endpoints and its default watch cache.
 """
 
 from __future__ import annotations
