@@ -7,4 +7,7 @@ bbolt file (``bbolt/``): ``images.py`` stores received ones, ``install.py`` load
 
 The file formats are etcd's.  A snapshot is valid only once the WAL records it, and is kept while a restart
 may need it.  A backend is marked while a snapshot is partially installed.
+
+A crash while a raft snapshot is being saved falls back to the previous one. ``convert --to=etcd`` records a
+raft snapshot after the committed entries, so that etcd never parses them.
 """
