@@ -5,7 +5,7 @@ The client is on its member's host, so only peer traffic is delayed. The links c
 any number of connections alike, and add no buffering to them. All clusters run at once and take short turns,
 because a machine's speed drifts by more than the servers differ.
 
-The figures are medians of twelve such turns.
+Each figure is a median over `TURNS_PER_ROUND` turns in each round.
 """
 
 from __future__ import annotations
