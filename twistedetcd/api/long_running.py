@@ -3,6 +3,11 @@ Long-running calls with a single request, such as Lock and Observe.
 
 Most are unary to the client but are served as streams: a connection with a thousand pending unary calls is no
 longer read, and its next message may be the Unlock that they wait for.
+
+A client must not repeat a failed Lock or Campaign call with the same lease, because both calls would share
+one key.  Suppose that the first call fails while it waits behind another candidate, and the deletion of its
+key is delayed.  The second call gets the lock, with the same key.  Then the deletion takes effect, so the
+next candidate gets the lock too.
 """
 
 from __future__ import annotations

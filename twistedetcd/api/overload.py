@@ -1,4 +1,15 @@
-"""What a member's client port does so that an overload costs no election, and ends with its cause."""
+"""
+What a member's client port does so that an overload costs no election, and ends with its cause.
+
+A member serves a crowd of clients in small portions, and sends its heartbeats in between, because a leader
+that is silent for an election timeout can lose its leadership.  Gets of single keys and lease renewals go
+ahead of the crowd's reads of key ranges.  In a burst of writes, a write of up to 16 KiB does not wait behind
+large writes from other connections.
+
+After a flood, the excess requests have timed out in their clients; see
+`twistedetcd.protocols.http2.receive_window`.  A client that keeps the largest window is the exception: the
+member accepts 16 MiB of requests from each such connection, and must then work through them.
+"""
 
 from __future__ import annotations
 

@@ -7,4 +7,6 @@ the entries applied before it, so every member reaches the same result.  The ord
 clients see the first error.
 
 This package uses no plaintext password, clock or randomness: hashes and tokens arrive in Raft entries.
+
+Permissions are checked when a request arrives, and again when a write is applied.
 """

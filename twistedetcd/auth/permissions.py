@@ -1,4 +1,9 @@
-"""A user's effective permissions, merged from all of the user's roles."""
+"""
+A user's effective permissions, merged from all of the user's roles.
+
+A role's permissions that have the same start key keep their order.  etcd may reorder them in a role with more
+than 12 permissions, so a later grant can differ there.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Counts the connections of client ports, and keeps them from taking the process's last file descriptors."""
+"""
+Counts the connections of client ports, and keeps them from taking the process's last file descriptors.
+
+A port is *full* if it has no idle connection to close, and it has reached its limit or a new connection
+`takes_a_last_descriptor`.  HTTP/2 connections, which include all gRPC connections, never count as idle.
+Until it is accepted, a connection waits in the listen backlog.  If that is full, the client's kernel tries
+again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""TCP socket options; the functions ignore Unix sockets."""
+"""
+TCP socket options; the functions ignore Unix sockets.
+
+If a client's host vanishes, the kernel closes the connection, on Linux after 5 to 30 minutes.  Nothing else
+notices that on an HTTP/1.1 connection: a client port has no idle timeout, and sends no WebSocket pings.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 Bounds the memory of responses that clients have not read, without I/O.
 
 `twistedetcd.protocols.grpc.server` has the theory of operation.
+
+A connection refuses new streams while about 16,000 streams have unread responses that total 48 MiB or more.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 Parses an HTTP/1.1 connection with `twisted.web`, and tells its `Lifecycle` what has happened.
 
 Chunked encoding keeps Twisted's limits: 1 KiB for the line that gives a chunk's size, and 64 KiB for the
-trailers.  A request that exceeds either gets status 400.
+trailers.  A request that exceeds either gets status 400, as does one with more than `HEADERS_MAX`
+header fields.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ An HTTP/1.1 request whose body is bounded, and which may be a stream.
 
 Twisted dispatches a request once its whole body has arrived.  A streaming request is dispatched after its
 headers, and its body is delivered incrementally.  A WebSocket is a stream that ends with its connection.
+
+The body of an API request may be twice as large as a gRPC message, to allow for base64.
 """
 
 from __future__ import annotations

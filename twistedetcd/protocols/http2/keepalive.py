@@ -3,6 +3,10 @@ Connection keepalive: ping rate enforcement, outgoing pings, and limits on age a
 
 The rules match grpc-go's (gRFCs A8 and A9), which clients expect, except that a client without calls may ping
 as often as one with calls.  Many clients ping an idle connection.  Callers pass the time in seconds.
+
+As in etcd, a client port that uses TLS and also serves HTTP (without ``--listen-client-http-urls``) has no
+minimum interval.  Only `PING_FLOOD_LIMIT` applies there.  The server's own pings detect a hung client,
+whereas TCP keepalive detects only a dead machine.
 """
 
 from __future__ import annotations

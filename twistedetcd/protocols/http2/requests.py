@@ -3,6 +3,8 @@ Decoding and caching of request header blocks, the most expensive part of receiv
 
 One cache is keyed by the encoded block, and is valid until the HPACK dynamic table changes.  The other is
 keyed by the decoded fields, optionally without one that varies per call, such as the deadline.
+
+Headers above `HEADER_LIST_BYTES_MAX` end the stream, or close the connection.
 """
 
 from __future__ import annotations
