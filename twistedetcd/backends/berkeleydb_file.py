@@ -27,7 +27,11 @@ with suppress(ImportError):  # The backend's factory reports that the package is
 PAGE_BYTES = 4096
 """The disk must write a page atomically.  A page that a power failure has torn fails its checksum."""
 FREE_PAGE_RECOUNT_RATIO = 16
-"""Counting free pages reads at most this many bytes for each byte written or deleted."""
+"""
+Counting free pages reads at most this many bytes for each byte written or deleted.
+
+Between two counts, ``dbSizeInUse`` can therefore be wrong by about a sixteenth of the store's free space.
+"""
 PAGE_HEADER_BYTES = 32  # with the checksum
 _OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - PAGE_HEADER_BYTES
 _VALUE_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys

@@ -3,6 +3,9 @@ The reader for etcd-compatible configuration files in YAML or JSON.
 
 Each value is parsed from its literal text by its flag's parser, because YAML's interpretation of ``12:30``
 or ``010`` is rarely what the operator meant.  Keys are case-insensitive.
+
+The syntax is more lenient than etcd's.  A number may be in quotes, a duration may have a unit, and case does
+not matter in fixed choices such as a log level.  The file is UTF-8, or UTF-16 with a byte-order mark.
 """
 
 from __future__ import annotations
