@@ -15,12 +15,14 @@ FROM runtime AS build
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         gcc libc6-dev libdb5.3-dev python3-dev python3-venv
+# The optional features. Review Berkeley DB's licence before you distribute the image.
 ARG EXTRAS=berkeleydb,encryption,s3,tracing
 # The pinned versions of the libraries. If it is empty, pip takes the newest.
 ARG CONSTRAINTS=/src/constraints.txt
-# Further packages to install, such as plugins. They may change those versions.
+# Further packages to install, such as plugins, separated by spaces. They are installed last, and may change
+# those versions.
 ARG PLUGINS
-# For a private package index.
+# A private package index, and the path of its CA bundle during the build.
 ARG PIP_INDEX_URL
 ARG PIP_CERT
 COPY . /src

@@ -77,7 +77,11 @@ class BufferedLogOutput:
 
 @implementer(ILogObserver)
 class BufferedLogObserver:
-    """Passes events to another observer through ``buffer``.  Twisted requires observers to be thread-safe."""
+    """
+    Passes events to another observer through ``buffer``.  Twisted requires observers to be thread-safe.
+
+    In each event that the observer gets, ``log_format`` holds the finished message instead of a template.
+    """
 
     def __init__(self, name: str, wrapped: ILogObserver) -> None:
         self._wrapped_observer = wrapped
