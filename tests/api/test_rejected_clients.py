@@ -23,7 +23,8 @@ from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.gateway import resource as gateway_resource
 from twistedetcd.api.http.routes import site
 from twistedetcd.protocols import open_connections
-from twistedetcd.protocols.http1.channel import HEADER_BYTES_MAX
+from twistedetcd.protocols.http1 import request as http1_request
+from twistedetcd.protocols.http1.channel import HEADER_BYTES_MAX, HEADERS_MAX
 from twistedetcd.protocols.http2.framing import HEADER_LIST_BYTES_MAX, PING, PREFACE, frame
 from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS
 from twistedetcd.protocols.rejections import ERROR_LENGTH_MAX, RejectedClients
@@ -34,15 +35,22 @@ UNCOUNTED = {
     "the kernel's listen backlog": "The member cannot see it, and the client's kernel tries again.",
     "accept without a file descriptor": "Twisted closes the connection. The file_descriptors warning alerts.",
     "a handshake on an application's ssl: endpoint": "Twisted does not say whether the client sent anything.",
-    "malformed HTTP/1.1": "Twisted responds with 400. No HTTP library sends such a request.",
-    "HTTP/1.1 that stalls for a minute": "The client has stopped sending, and has probably left.",
     "an unknown path or method, or a bad WebSocket upgrade": "It is the caller's error, like NOT_FOUND.",
     "a stream during a graceful stop": "Clients send it to another member. A crash loop has its own rule.",
     "port.drain": "The member is stopping, as for a stream.",
     "port.loseConnection": "The connection is idle, and its client connects again when it has a request.",
     "http1/connections.evict_oldest": "The connection is idle, too.",
     "http1/connections._reset_overdue": "The client was served, and has not read the response for a minute.",
-    "http1/channel.loseConnection": "It ends a connection for one of the other reasons, or after a response.",
+    "http1/lifecycle._set_timer": "The client has sent nothing more of its request for a minute.",
+    "http1/lifecycle.on_half_close": "The client has left.",
+    "http1/lifecycle.on_response_end": "The client was served.",
+    "http1/lifecycle.drain": "The member is stopping.",
+    "http1/lifecycle.on_rejection": "It ends a connection for one of the other reasons.",
+    "http1/lifecycle.loseConnection": "It ends a connection for one of the other reasons.",
+    "http1/lifecycle.abortConnection": "It ends a connection for one of the other reasons.",
+    "http1/lifecycle._parse_queued_input": "It is a bug, which is logged.",
+    "http1/request._deliver_body_slice": "It is a bug, which is logged, and whose call counts as failed.",
+    "http1/request._reject_body": "An oversized body gets RESOURCE_EXHAUSTED, as the caller's own error.",
     "tls/handshakes._close_socket": "It ends a connection for one of the other reasons.",
     "refusal.connectionMade": "It closes a connection that port.buildProtocol has counted.",
     "connection.check_timeouts": "The client has not answered a keepalive ping, so it is gone.",
@@ -60,6 +68,8 @@ MODULES_BEFORE_A_CALL = (
     "connection",
     "http1/channel",
     "http1/connections",
+    "http1/lifecycle",
+    "http1/request",
 )
 VERSION = b"GET /version HTTP/1.1\r\nHost: allowed\r\n%b\r\n"
 
@@ -143,7 +153,10 @@ class AcceptTests(RejectionCase):
 class HandshakeTests(RejectionCase):
     def setUp(self):
         super().setUp()
-        self.factory = PacedSecureFactory(self.server(), self.port, lambda *_: None, self.reactor)
+        self.errors = []
+        self.factory = PacedSecureFactory(
+            self.server(), self.port, lambda address, error: self.errors.append(error), self.reactor
+        )
 
     def client_hello(self):
         outgoing = ssl.MemoryBIO()
@@ -192,6 +205,11 @@ class HandshakeTests(RejectionCase):
             self.wait(PROTOCOL_DETECTION_SECONDS + 1)
             self.assertFalse(lingering.is_open)
         self.assert_counted()
+
+    def test_log_tells_a_probe_from_a_client_that_closes_without_an_alert(self):
+        for data in b"", self.client_hello():
+            self.disconnect(self.attempt(data))
+        self.assertEqual([True, False], ["like a probe" in error for error in self.errors])
 
     def test_completed_handshake_is_not_counted(self):
         self.factory = PacedSecureFactory(
@@ -258,6 +276,24 @@ class HTTP1Tests(RejectionCase):
         self.attempt(VERSION % b"Cookie: %b\r\n" % (b"x" * HEADER_BYTES_MAX))
         self.assert_counted(protocol=1)
 
+    @covers("http1/channel.loseConnection")
+    def test_proxy_protocol_and_too_many_headers_are_counted(self):
+        self.attempt(b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2379\r\n" + wire.START)
+        self.attempt(b"\r\n\r\n\0\r\nQUIT\n" + bytes(16) + wire.START)
+        self.attempt(VERSION % (b"A: b\r\n" * (HEADERS_MAX + 1)))
+        self.assert_counted(protocol=3)
+
+    def test_last_request_of_a_connection_and_a_probe_are_not_counted(self):
+        self.assertFalse(self.attempt(VERSION % b"Connection: close\r\n").is_open)
+        self.disconnect(self.attempt(b"\n"))
+        self.assert_counted()
+
+    @covers("http1/request.handleContentChunk")
+    def test_full_budget_of_bodies_counts_as_a_refusal(self):
+        self.patch(http1_request, "SITE_BUFFERED_BODY_BYTES_MAX", 1)
+        self.attempt(b"POST /v3/kv/range HTTP/1.1\r\nHost: allowed\r\nContent-Length: 2\r\n\r\n{}")
+        self.assertEqual({"unfinished_requests": 1}, self.member.overload_rejections.counts)
+
     @covers("api/http/page._render_body")
     def test_other_host_is_counted_also_over_http2(self):
         self.attempt(b"GET /version HTTP/1.1\r\nHost: other\r\n\r\n")
@@ -265,16 +301,16 @@ class HTTP1Tests(RejectionCase):
         self.attempt(wire.START + wire.headers(1, fields, end=True))
         self.assert_counted(policy=2)
 
-    def test_other_origin_is_counted_and_logged_once_in_brief(self):
+    def test_other_origins_are_counted_and_logged_once_in_brief(self):
         origin = b"http://other" + b"x" * 1000
         with captured_logs() as events:
-            for _ in range(2):
-                self.attempt(VERSION % b"Origin: %b\r\n" % origin)
+            for one in origin, b"http://third":
+                self.attempt(VERSION % b"Origin: %b\r\n" % one)
         self.assert_counted(policy=2)
         [line] = map(formatEvent, events)
         message, _, error = line.partition(" error=")
         self.assertEqual("rejected request on client endpoint remote_addr=10.0.0.1:1", message)
-        self.assertEqual(f"--cors lacks the origin {origin.decode()}"[:ERROR_LENGTH_MAX], error)
+        self.assertEqual(f"--cors lacks the origin: {origin.decode()}"[:ERROR_LENGTH_MAX], error)
 
     @covers("api/http/gateway/resource.get")
     def test_certificate_with_a_common_name_on_the_gateway_is_counted(self):

@@ -63,11 +63,13 @@ class RejectedClients:
         self._record("closed connection on client endpoint", reason, address, error)
 
     def record_request(self, reason: Rejection, address: IAddress | None, error: str) -> None:
-        """Count and log a request that is not served."""
+        """Count and log a request that is not served.  ``error`` quotes the client only after a colon."""
         self._record("rejected request on client endpoint", reason, address, error)
 
     def _record(self, message: str, reason: Rejection, address: IAddress | None, error: str) -> None:
         self.count(reason)
         error = error[:ERROR_LENGTH_MAX]
-        if self._log_limiter.should_log(getattr(address, "host", ""), error):
+        # A client that varies its text would use up the lines of all other clients.
+        cause = error.partition(":")[0]
+        if self._log_limiter.should_log(getattr(address, "host", ""), cause):
             log_event(self._log.warn, message, remote_addr=format_address(address), error=error)

@@ -183,6 +183,7 @@ class ProbeTests(ClusterCase):
         environment = {
             **ENVIRONMENT,
             "PATH": f"{Path(script('twistedetcdctl')).parent}:{ENVIRONMENT['PATH']}",
+            "ETCDCTL_ENDPOINTS": "https://127.0.0.1:1",
             "ETCDCTL_CACERT": members.authority.ca_file,
             "ETCDCTL_CERT": cert_file,
             "ETCDCTL_KEY": key_file,

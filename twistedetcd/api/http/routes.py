@@ -162,7 +162,7 @@ def site(
             gateway.is_client_streaming_path,
             "--max-request-bytes",
         )
-    return BodyLimitingSite(root, clock, bodies, rejected_clients)
+    return BodyLimitingSite(root, clock, bodies, rejected_clients, member.overload_rejections.refuse)
 
 
 def metrics_site(

@@ -204,6 +204,9 @@ class Channel(HTTPChannel):
         self.lifecycle.drain()
 
     def loseConnection(self) -> None:
+        # `twisted.web` closes before a request is dispatched only after its response with status 400.
+        if self.lifecycle.state in (State.IDLE, State.RECEIVING):
+            self.record_rejection(Rejection.PROTOCOL, "the request is neither valid HTTP/1.1 nor HTTP/2")
         self.lifecycle.loseConnection()
 
     def readConnectionLost(self) -> None:

@@ -199,6 +199,7 @@ class Request(SiteRequest):
             self.is_api_call
             and self.channel.site.buffered_body_bytes + len(data) > SITE_BUFFERED_BODY_BYTES_MAX
         ):
+            self.channel.site.record_refusal("unfinished_requests")
             self._reject_body(
                 f"unfinished requests have reached the limit of {SITE_BUFFERED_BODY_BYTES_MAX} bytes; "
                 "try again later"

@@ -6,6 +6,7 @@ A `twisted.web` site with bounded memory per request and support for streaming r
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
@@ -27,6 +28,7 @@ class BodyLimitingSite(Site):
         clock: Schedules timeouts.
         bodies: Selects the requests whose body is read; by default, none.
         rejected_clients: Counts and logs the requests that are turned away, on a port for clients.
+        record_refusal: Called with the name of a limit, for each request that is refused at it.
 
     Attributes:
         buffered_body_bytes: The total bytes buffered for incomplete bodies.
@@ -42,12 +44,14 @@ class BodyLimitingSite(Site):
         clock: IReactorTime,
         bodies: RequestBodyPolicy | None = None,
         rejected_clients: RejectedClients | None = None,
+        record_refusal: Callable[[str], object] = lambda limit: None,
     ) -> None:
         # Twisted's timeout also closes idle connections, and those whose response is still being sent.
         super().__init__(root, timeout=None, reactor=clock)
         self.clock = clock
         self.body_policy = bodies or RequestBodyPolicy()
         self.rejected_clients = rejected_clients
+        self.record_refusal = record_refusal
         self.buffered_body_bytes = 0
         self.header_cache = HeaderCache()
 

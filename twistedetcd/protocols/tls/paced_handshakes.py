@@ -97,8 +97,10 @@ class _PacedTLSProtocol(TLSServerProtocol):
         super().connectionLost(reason)
 
     def _on_handshake_failed(self, description: str) -> None:
-        super()._on_handshake_failed(description)
-        if not self._is_probe:
+        if self._is_probe:
+            description += "; the client sent nothing, like a probe"
+        else:
             is_interrupted = is_interrupted_handshake(description)
             reason = Rejection.INTERRUPTED_HANDSHAKE if is_interrupted else Rejection.HANDSHAKE
             self.factory.wrappedFactory.rejected_clients.count(reason)
+        super()._on_handshake_failed(description)

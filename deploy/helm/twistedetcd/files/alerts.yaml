@@ -137,7 +137,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses requests at its {{ $labels.limit }} limit."
-          action: Find the busiest client with `twistedetcdctl top`. At the connections limit, see "Clients cannot connect" under "Troubleshooting" in the manual.
+          action: Find the busiest client with `twistedetcdctl top`. Without authentication, the user_rate limit may refuse that command too, so use `ss -tn`. At the connections limit, see "Clients cannot connect" under "Troubleshooting" in the manual.
       - alert: TwistedetcdAutomaticActionPending
         expr: twistedetcd_automatic_action_pending == 1
         for: 30m

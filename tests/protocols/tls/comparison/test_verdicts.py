@@ -1,6 +1,6 @@
 """
-We accept exactly the chains that etcd accepts, except as ``docs/differences.md`` and
-``docs/migration-details.md`` list.
+We accept exactly the chains that etcd accepts, except as the docstrings of
+``twistedetcd.protocols.tls.chains`` and ``twistedetcd.protocols.tls.deviations`` list.
 
 The verdicts of release 0.5.0 depend on the libraries.  With versions other than the record's, a chain that
 etcd refuses may therefore be rejected instead of causing a warning.  All other rules hold with any version.
