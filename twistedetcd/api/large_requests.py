@@ -6,7 +6,7 @@ That holds for gRPC and JSON alike.  A large transaction still pauses a member f
 - It is one log entry, and encoding, writing and sending that entry cannot be sliced.
 - The checks that protect Go etcd members are not sliced.
 - A member that runs an applier plugin decodes the transaction in one step.
-- Beyond `PENDING_BYTES_MAX`, it is checked in a single step.
+- While other requests of `PENDING_BYTES_MAX` in total are being prepared, it is checked in a single step.
 """
 
 from __future__ import annotations
