@@ -12,8 +12,8 @@ a record as the end of the WAL.
 Some storage exposes stale bytes instead of zeros after a power failure.  Bytes with neither a plausible
 length field nor a record header are therefore a torn tail too, unless a record follows them.
 
-A torn tail counts as corruption if the commit or applied index lies beyond the last readable entry. The
-check is in ``reading.py``.
+``reading.py`` still reports such a tail as corruption if a committed or applied entry is missing.  A tail of
+zeros is corruption only if an applied entry is missing, and a record follows.
 """
 
 from __future__ import annotations
