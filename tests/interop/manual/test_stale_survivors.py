@@ -97,6 +97,7 @@ class StaleSurvivor(Operator):
             self.assertEqual(revision, client.get("key").mod_revision)
 
 
+@if_long
 class StaleSurvivorTests(StaleSurvivor, ClusterCase):
     def test_backup_is_newer_if_its_uploads_continued(self):
         received = self.write(SURVIVOR)
