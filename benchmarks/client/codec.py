@@ -43,6 +43,8 @@ _RESETS: dict[int, bytes] = {
     ErrorCode.ENHANCE_YOUR_CALM: b"8",
 }
 """The gRPC status for each RST_STREAM code (gRPC over HTTP/2, "Errors").  Others map to 13, INTERNAL."""
+# Set INITIAL_WINDOW_SIZE, and turn off ENABLE_PUSH.
+_SETTINGS = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(2, 0)
 
 
 class Response(NamedTuple):
@@ -85,14 +87,11 @@ class ResponseParser:
     It tracks only the connection-level window, so each request must fit a stream's initial window.
 
     Args:
-        receive_window_bytes: The connection's window for responses.
+        settings: The payload of the client's SETTINGS frame.  With the default, no window limits a response.
     """
 
-    def __init__(self, receive_window_bytes: int = WINDOW_MAX) -> None:
-        self._receive_window_bytes = receive_window_bytes
-        window = (receive_window_bytes - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
-        # Set INITIAL_WINDOW_SIZE, and turn off ENABLE_PUSH.
-        settings = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(2, 0)
+    def __init__(self, settings: bytes = _SETTINGS) -> None:
+        window = (WINDOW_MAX - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
         self.out: list[bytes] = [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, window)]
         """Outgoing frames.  The caller writes them to the socket and clears the list."""
         self.window = DEFAULT_WINDOW_BYTES
@@ -147,7 +146,7 @@ class ResponseParser:
             else:
                 self._control(kind, flags, stream_id, data[start:stop])
         self._remainder = data[at:]
-        if self._received > self._receive_window_bytes // 4:
+        if self._received > WINDOW_MAX // 4:
             self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
             self._received = 0
         return responses

@@ -26,8 +26,6 @@ from twistedetcd.protocols.http2.hpack import encode
 
 TIMEOUT_SECONDS = 1
 TICK_SECONDS = 0.005
-RESPONSE_WINDOW_BYTES = 1 << 20
-"""With 4 MiB or more, a member would keep its largest window, which it does not for Go's client."""
 _KEY_FORMAT = b"flood/%012d"
 _TEMPLATE_KEY = _KEY_FORMAT % 0
 _TEMPLATE = TxnRequest(
@@ -51,7 +49,7 @@ class _Connection:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.setblocking(False)
         self._selector.register(self._socket, selectors.EVENT_READ, self)
-        self._parser = ResponseParser(RESPONSE_WINDOW_BYTES)
+        self._parser = ResponseParser(settings=b"")  # as Go's client does, which decides the member's window
         self._deadline_by_stream: OrderedDict[int, float] = OrderedDict()
         self._next_stream_id = 1
         self._unsent = bytearray()

@@ -6,9 +6,9 @@ that is silent for an election timeout can lose its leadership.  Gets of single 
 ahead of the crowd's reads of key ranges.  In a burst of writes, a write of up to 16 KiB does not wait behind
 large writes from other connections.
 
-After a flood, the excess requests have timed out in their clients; see
-`twistedetcd.protocols.http2.receive_window`.  A client that keeps the largest window is the exception: the
-member accepts 16 MiB of requests from each such connection, and must then work through them.
+After a flood from Go's client, the excess requests have timed out in that client; see
+`twistedetcd.protocols.http2.receive_window`.  From each connection of another client, the member accepts
+16 MiB of requests, and must then work through them.
 """
 
 from __future__ import annotations

@@ -11,8 +11,10 @@ from twistedetcd.protocols.http2.framing import (
     ACK,
     DEFAULT_WINDOW_BYTES,
     FRAME_BYTES_MAX,
+    PREFACE,
     REQUEST_WINDOW_BYTES,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     WINDOW_UPDATE,
     frame,
 )
@@ -21,6 +23,7 @@ from twistedetcd.protocols.http2.server import ServerConnection
 
 KIB = 1024
 MIB = 1024 * KIB
+GO_USER_AGENT = (b"user-agent", b"grpc-go/1.71.1")
 
 
 class PolicyTests(SynchronousTestCase):
@@ -38,7 +41,7 @@ class PolicyTests(SynchronousTestCase):
             (MIB, 5, 1.61, 512 * KIB),
         ):
             policy = ReceiveWindow(SMALL_WINDOW_BYTES)
-            policy.on_first_settings(10)
+            policy.on_first_settings(10, b"")
             policy.on_settings_acknowledged(10 + round_trip_seconds)
             policy.on_settings_acknowledged(20)
             policy.on_large_request(30, size - SMALL_WINDOW_BYTES)
@@ -67,10 +70,11 @@ class ConnectionTests(Case):
                 self.assertGreater(increment, 0)
                 self.available_bytes += increment
 
-    def send_request(self, size=FRAME_BYTES_MAX, end=True):
+    def send_request(self, size=FRAME_BYTES_MAX, end=True, more_headers=(GO_USER_AGENT,)):
         self.stream_id += 2
         self.available_bytes -= size
-        self.send(headers(self.stream_id, request()) + data(self.stream_id, bytes(size), end))
+        fields = [*request(), *more_headers]
+        self.send(headers(self.stream_id, fields) + data(self.stream_id, bytes(size), end))
 
     def send_until_refill(self, after_seconds):
         self.now += after_seconds
@@ -109,16 +113,30 @@ class ConnectionTests(Case):
         self.assertEqual(16 * MIB, self.available_bytes)
         self.assertEqual(16 * MIB, self.send_until_refill(60))
 
-    def test_client_keeps_the_largest_window_only_if_its_own_is_as_large_as_grpcios(self):
-        for own_bytes, expected_bytes in ((4 * MIB, 16 * MIB), (4 * MIB - 1, 256 * KIB)):
-            self.setUp()
-            self.send(window(0, own_bytes - DEFAULT_WINDOW_BYTES))
-            self.assertEqual(expected_bytes, self.available_bytes)
+    def test_client_with_any_setting_has_the_largest_window_for_its_first_burst(self):
+        """Node's client announces only the default window of a stream."""
+        settings = frame(SETTINGS, 0, 0, SETTINGS_ENTRY_STRUCT.pack(4, DEFAULT_WINDOW_BYTES))
+        self.connect(PREFACE + settings, window_bytes_min=SMALL_WINDOW_BYTES)
+        self.assertEqual(16 * MIB, self.available_bytes)
+        self.assertEqual(16 * MIB, self.send_until_refill(60))
 
-    def test_client_that_opens_its_window_later_does_not_get_the_largest(self):
-        """Go's client does that once it has received large responses."""
+    def test_client_without_settings_keeps_the_small_window_only_if_it_is_gos(self):
+        for more_headers, expected_bytes in (
+            ([GO_USER_AGENT], 256 * KIB),
+            ([(b"user-agent", b"my-program/2 grpc-go/1.71.1")], 256 * KIB),
+            ([(b"user-agent", b"grpc-node-js/1.8.20")], 16 * MIB),
+            ([(b"x-note", b"grpc-go/1.71.1")], 16 * MIB),
+            ([], 16 * MIB),
+        ):
+            self.setUp()
+            self.send_request(0, more_headers=more_headers)
+            self.assertEqual(expected_bytes, self.available_bytes, more_headers)
+            self.assertEqual(expected_bytes, self.send_until_refill(60), more_headers)
+
+    def test_later_settings_do_not_open_the_largest_window(self):
+        """Go's client sends them once it has received large responses."""
         self.send_request()
-        self.send(window(0, 16 * MIB))
+        self.send(frame(SETTINGS, 0, 0, SETTINGS_ENTRY_STRUCT.pack(4, MIB)) + window(0, 16 * MIB))
         self.assertLess(self.available_bytes, 256 * KIB)
 
     def test_window_is_the_largest_by_default(self):

@@ -82,10 +82,11 @@ class ClientConnection(BaseConnection):
         self._highest_stream_id = -1
         self._hpack_decoder = Decoder()
         self._header_fields_by_block: dict[bytes, HeaderFields] = {}
-        # Turn off ENABLE_PUSH, and set INITIAL_WINDOW_SIZE.
+        # Turn off ENABLE_PUSH, and set INITIAL_WINDOW_SIZE.  A member responds to any settings with its
+        # largest window, which keeps our writes in order; see `receive_window`.
         settings = SETTINGS_ENTRY_STRUCT.pack(2, 0) + SETTINGS_ENTRY_STRUCT.pack(4, STREAM_RECEIVE_WINDOW)
         self.out += [PREFACE, frame(SETTINGS, 0, 0, settings)]
-        self._refill_window()  # A member responds with a window as large, which keeps our writes in order.
+        self._refill_window()
 
     @property
     def ready(self) -> bool:

@@ -4,6 +4,11 @@ The size of a connection's receive window, which follows what the server reads i
 A request that waits in its client is dropped when it times out.  A request that waits in a socket is still
 served, because its cancellation is far behind it.  With a fixed window of 16 MiB, a server would serve only
 such abandoned requests for long after a flood has ended.
+
+Only Go's gRPC client gets such a window, because its concurrent calls have no order to keep.  Other clients
+send unawaited writes in order unless the window blocks them, so they keep the largest window.  Go's client is
+recognized by two signs: its first SETTINGS frame is empty, and its user agent names it.  The first sign
+arrives before a client's first burst, and the second also excludes the clients that share the first.
 """
 
 from __future__ import annotations
@@ -11,16 +16,10 @@ from __future__ import annotations
 from math import inf
 
 from twistedetcd.protocols.http2.framing import CONNECTION_RECEIVE_WINDOW, REQUEST_WINDOW_BYTES
+from twistedetcd.protocols.http2.hpack import Header
 
 SMALL_WINDOW_BYTES = 2 * REQUEST_WINDOW_BYTES
 """At least half of the window is always open, so a single request can always use its stream's window."""
-PYTHON_CLIENT_WINDOW_BYTES_MIN = 1 << 22
-"""
-A client that opens its own window this far before its first request keeps the largest window.
-
-grpcio opens 4 MiB, and every release of our client 16 MiB.  Both send unawaited writes in order, unless the
-window blocks them.  Go's client opens less, and its concurrent calls have no order to keep.
-"""
 SHRINK_ABOVE_SECONDS = 0.6
 """If half of the window takes longer to read, a request can wait in the socket for well over a second."""
 GROW_BELOW_SECONDS = 0.2
@@ -48,9 +47,16 @@ class ReceiveWindow:
         self._settings_at = 0.0
         self._round_trip_seconds: float | None = None
 
-    def on_first_settings(self, now: float) -> None:
+    def on_first_settings(self, now: float, payload: bytes) -> None:
         """Record the arrival of the client's preface, to which the server replies with its SETTINGS."""
         self._settings_at = now
+        if payload:
+            self._keep_largest()
+
+    def on_first_request(self, headers: list[Header]) -> None:
+        """Keep the largest size unless the request comes from Go's client."""
+        if not any(name == b"user-agent" and b"grpc-go/" in value for name, value in headers):
+            self._keep_largest()
 
     def on_settings_acknowledged(self, now: float) -> None:
         """Measure the round trip, if this is the first acknowledgement."""
@@ -73,6 +79,5 @@ class ReceiveWindow:
         self._refilled_at = now
         self.size_bytes = min(self.size_bytes + request_bytes, CONNECTION_RECEIVE_WINDOW)
 
-    def keep_largest(self) -> None:
-        """Use the largest size from now on."""
+    def _keep_largest(self) -> None:
         self.size_bytes = self._bytes_min = CONNECTION_RECEIVE_WINDOW

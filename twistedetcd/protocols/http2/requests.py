@@ -55,8 +55,9 @@ class RequestHeaderReader:
         """Cached requests, by encoded header block."""
         self.per_call_values_by_block: dict[bytes, PerCallHeaderValues] = {}
         """The `PerCallHeaderValues` of each cached block that has one."""
+        self.last_header_fields: list[Header] | None = None
+        """The latest valid header list that was decoded, without its per-call header."""
         self._header_block_cache_bytes = 0
-        self._last_header_fields: list[Header] | None = None
         self._last_parsed_request: tuple[Any, int | None] = (None, None)
         self._requests_by_header_list: dict[tuple[Header, ...], tuple[Any, int | None]] = {}
         self._header_list_cache_bytes = 0
@@ -97,9 +98,9 @@ class RequestHeaderReader:
                 if problem := find_header_value_error(value):
                     raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
                 varying_value = self._parse_per_call_header(value)
-        if headers != self._last_header_fields:  # quick, since fields from the table are the same objects
+        if headers != self.last_header_fields:  # quick, since fields from the table are the same objects
             self._last_parsed_request = self._request_for_header_list(stream_id, headers)
-            self._last_header_fields = headers
+            self.last_header_fields = headers
         request, length = self._last_parsed_request
         extra = None if length is None and varying_value is None else (length, varying_value)
         if not self._hpack_decoder.has_table_changed and len(headers) <= CACHED_BLOCK_FIELDS_MAX:

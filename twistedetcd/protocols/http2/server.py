@@ -38,7 +38,6 @@ from twistedetcd.protocols.http2.framing import (
     unpack_frame_header,
 )
 from twistedetcd.protocols.http2.keepalive import PingStrikes
-from twistedetcd.protocols.http2.receive_window import PYTHON_CLIENT_WINDOW_BYTES_MIN
 from twistedetcd.protocols.http2.requests import HeaderListParser, PerCallHeaderParser, RequestHeaderReader
 
 # Module globals avoid an enum attribute lookup on the hot path.
@@ -127,12 +126,6 @@ class ServerConnection(BaseConnection):
             self._receive_window.on_large_request(self._last_received_at, stream.receive_window)
             self._refill_window()
 
-    def _on_window_update(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        super()._on_window_update(flags, stream_id, payload, events)
-        if not self._highest_stream_id and self.send_window >= PYTHON_CLIENT_WINDOW_BYTES_MIN:
-            self._receive_window.keep_largest()
-            self._refill_window()
-
     def has_moved_on_from(self, stream: Stream) -> bool:
         """Return whether the client has reset a stream, and has opened another since."""
         return 0 < stream.reset_after_id < self._highest_stream_id
@@ -208,7 +201,8 @@ class ServerConnection(BaseConnection):
             stop = start + length
             if stop > end:
                 break
-            # Fast paths: a whole body in one frame, a frame that does not end its body, and plain HEADERS.
+            # Fast paths: a whole body in one frame, a frame that does not end its body, and plain HEADERS
+            # after the connection's first request.
             if kind == DATA and flags <= END_STREAM and self._partial_header_block is None:
                 stream = streams.get(stream_id)
                 if stream is not None and not stream.is_remote_closed:
@@ -238,10 +232,9 @@ class ServerConnection(BaseConnection):
                     kind == HEADERS
                     and flags == END_HEADERS
                     and stream_id & 1
-                    and self._highest_stream_id < stream_id < 1 << 31
+                    and 0 < self._highest_stream_id < stream_id < 1 << 31
                     and self._partial_header_block is None
                     and len(streams) < self._effective_streams_max
-                    and not self._is_awaiting_peer_settings
                 ):
                     self._highest_stream_id = stream_id
                     block = data[start:stop]
@@ -315,8 +308,12 @@ class ServerConnection(BaseConnection):
         if stream is not None or stream_id <= self._highest_stream_id:
             self._on_trailers(stream_id, stream, block, ended, events)
             return
+        is_first_request = not self._highest_stream_id
         self._highest_stream_id = stream_id
         request, extra = self._request_header_reader.request_for_header_block(stream_id, block)
+        if is_first_request:
+            self._receive_window.on_first_request(self._request_header_reader.last_header_fields or [])
+            self._refill_window()
         if len(self.streams) >= self._effective_streams_max:
             if not self.draining:
                 self._on_stream_refused()

@@ -20,7 +20,7 @@ RECONNECTION_SECONDS_MAX = 30.0
 """
 How long a disconnected voter still counts as running, because a link that drops large packets often breaks.
 
-It is less than `ABSENCE_SECONDS_MIN`, so that a voter that has stopped is never called stale.
+It is less than `ABSENCE_SECONDS_MIN`, so that a voter that stops while up to date is never called stale.
 """
 STALE_SUBJECT_PREFIX = "stale "
 STUCK_SECONDS_MIN = 45.0
