@@ -8,6 +8,7 @@ from threading import Event, Thread
 from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.descriptors import open_files
 from tests.logs import captured_logs
 from tests.threads import refuse_threads
 from twistedetcd.api.interceptors import audit
@@ -16,6 +17,7 @@ from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput
 from twistedetcd.util import log_buffer
 from twistedetcd.util.log_buffer import LogBuffer, dropped_line_counts
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.thread_refusal import ThreadRefusedError
 
 TIMEOUT_SECONDS = 30.0
 
@@ -144,6 +146,13 @@ class DestinationTests(SynchronousTestCase):
             log.close()
         with open(path) as file:
             self.assertEqual([{"dropped_records": 1}, "written"], [json.loads(line) for line in file])
+
+    def test_audit_log_that_gets_no_thread_closes_its_file(self):
+        """An application that keeps restarting its member would otherwise run out of descriptors."""
+        os.mkdir(directory := self.mktemp())
+        refuse_threads(self)
+        self.assertRaises(ThreadRefusedError, audit.AuditFile, os.path.join(directory, "audit.log"))
+        self.assertEqual([], open_files(directory))
 
     def test_new_audit_log_is_private_and_an_existing_one_keeps_its_mode(self):
         audit.AuditFile(path := self.mktemp()).close()
