@@ -8,12 +8,13 @@ from tests.client.channelcase import AUTHENTICATE, ChannelCase, never_respond
 from tests.client.servers import CLIENT
 from tests.tiers import extended
 from twistedetcd.client.balancer import LEASE_KEEPALIVE_PATH, WATCH_PATH
-from twistedetcd.client.lease import Lease
+from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH, Lease
 from twistedetcd.client.pool import UNUSED_CHECK_INTERVAL_SECONDS
 from twistedetcd.errors import ClientClosedError, UnansweredError, UnsentTimeoutError
 from twistedetcd.pb.rpc_pb2 import (
     AuthenticateResponse,
     LeaseKeepAliveResponse,
+    LeaseRevokeRequest,
     PutRequest,
     WatchRequest,
     WatchResponse,
@@ -193,6 +194,48 @@ class WriteOrderTests(StallCase):
             self.response_of(self.put(2), 0.1)
             self.clock.advance(2)
             self.assertEqual([2], self.applied, members)
+
+    def test_cancelled_write_does_not_undo_a_write_that_succeeded_before_the_suspension(self):
+        self.channel = self.open(1, 2)
+        for _ in range(2):
+            self.response_of(self.call(RANGE_PATH))
+        self.network.stall(1)
+        self.clock.callLater(9, self.network.unstall, 1)
+        stalled = self.put(1)
+        self.clock.advance(1)
+        stalled.cancel()
+        self.failureResultOf(stalled, CancelledError)
+        self.response_of(self.put(2), 0.1)
+        self.clock.advance(10)
+        self.assertEqual([2], self.applied)
+
+    def test_cancelled_write_is_discarded_with_the_last_call_of_its_suspended_connection(self):
+        for last in ("read", "write"):
+            self.applied.clear()
+            self.stall(9)
+            calls = {"read": self.call(RANGE_PATH), "write": self.put(1)}
+            self.clock.advance(6.5)
+            for name in sorted(calls, key=last.__eq__):
+                calls[name].cancel()
+                self.failureResultOf(calls[name], CancelledError)
+            self.clock.advance(3)
+            self.assertEqual([], self.applied, last)
+
+    def test_suspended_connection_without_a_cancelled_write_stays_open(self):
+        """The member may accept no other connection."""
+        self.stall(9)
+        self.network.stop_listening(1)
+        self.clock.advance(6.5)
+        self.response_of(self.put(1), 2)
+        self.network.listen(1, self.servers.ports[1])
+
+    def test_revocation_does_not_wait_for_a_stalled_write(self):
+        """A client that closes has only a second to release its locks."""
+        self.handlers[LEASE_REVOKE_RPC_PATH] = lambda call, _: call.reply(b"")
+        self.stall(None)
+        self.put(1).addErrback(lambda failure: failure.trap(ClientClosedError))
+        self.clock.advance(6.5)
+        self.response_of(self.channel.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=1)), 0.1)
 
     def test_write_waits_for_a_cancelled_write_on_a_connection_with_other_calls(self):
         self.stall(9)
