@@ -17,6 +17,7 @@ from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import OK, OPENED, Case
 from tests.tiers import extended
 from twistedetcd.protocols.http2 import floods
+from twistedetcd.protocols.http2.control import RESET_STREAMS_TRACKED_MAX
 from twistedetcd.protocols.http2.floods import FloodRateLimit, TokenBuckets
 from twistedetcd.protocols.http2.framing import (
     ACK,
@@ -113,6 +114,16 @@ class FloodTests(Case):
             floods.BODILESS_RESET_LIMIT,
             lambda number: headers(2 * number + 1, request()) + reset(2 * number + 1),
         )
+
+    def test_late_bodies_of_more_reset_streams_than_are_tracked_are_no_flood(self) -> None:
+        """After a pause, all the calls whose bodies the window held back expire together."""
+        count = RESET_STREAMS_TRACKED_MAX + floods.STREAM_ERROR_LIMIT.burst + 1
+        streams = [self.open(2 * number + 1, ended=False) for number in range(count)]
+        for stream in streams:
+            self.server.reset(stream, ErrorCode.NO_ERROR)
+        self.out()
+        self.assertEqual([], self.send_frames(*(data(stream.id, b"late") for stream in streams)))
+        self.assertEqual([], self.out())
 
     @extended
     def test_resets_after_response_headers_are_not_rate_limited(self) -> None:

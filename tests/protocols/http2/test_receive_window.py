@@ -4,8 +4,9 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocols.client import START, data, headers, request, window
+from tests.protocols.client import START, data, frames, headers, message, request, window
 from tests.protocols.http2.http2case import Case
+from twistedetcd.protocols.grpc.server import Connection, Method
 from twistedetcd.protocols.http2.client import ClientConnection
 from twistedetcd.protocols.http2.framing import (
     ACK,
@@ -18,8 +19,9 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.http2.receive_window import SMALL_WINDOW_BYTES, ReceiveWindow
+from twistedetcd.protocols.http2.receive_window import SMALL_WINDOW_BYTES, ReceiveWindow, is_starved
 from twistedetcd.protocols.http2.server import ServerConnection
+from twistedetcd.protocols.input_policy import InputPolicy
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -48,6 +50,37 @@ class PolicyTests(SynchronousTestCase):
             policy.on_half_used(30 + seconds)
             self.assertEqual(next_size, policy.size_bytes, (size, round_trip_seconds, seconds))
 
+    def test_request_is_starved_if_it_needs_several_frames_and_has_waited(self):
+        for request_bytes, waited_seconds, expected in (
+            (FRAME_BYTES_MAX + 1, 0.5, True),
+            (FRAME_BYTES_MAX, 60, False),
+            (MIB, 0.49, False),
+        ):
+            self.assertEqual(expected, is_starved(request_bytes, waited_seconds), request_bytes)
+
+
+class StarvedRequestTests(SynchronousTestCase):
+    def increments(self, waited_seconds):
+        """Return the connection's window updates for three frames of a request, which come after a wait."""
+        methods = {b"/test.Echo/Unary": Method(unary=lambda call, _: call.reply(b""))}
+        policy = InputPolicy(window_bytes_min=SMALL_WINDOW_BYTES)
+        connection = Connection(methods, lambda: None, input_policy=policy)
+        connection.receive(START + headers(1, [*request(), GO_USER_AGENT]), 100)
+        connection.take_output()
+        body = message(bytes(100 * KIB))
+        for at in range(0, 3 * FRAME_BYTES_MAX, FRAME_BYTES_MAX):
+            connection.receive(data(1, body[at : at + FRAME_BYTES_MAX], False), 100 + waited_seconds)
+        sent = frames(b"".join(connection.take_output()))
+        return [
+            int.from_bytes(one.payload, "big") for one in sent if one.kind == WINDOW_UPDATE and not one.stream
+        ]
+
+    def test_request_that_waits_behind_its_clients_backlog_opens_the_largest_window_once(self):
+        self.assertEqual([16 * MIB - SMALL_WINDOW_BYTES + FRAME_BYTES_MAX], self.increments(1))
+
+    def test_request_that_arrives_promptly_leaves_the_window_small(self):
+        self.assertEqual([], self.increments(0.1))
+
 
 class ConnectionTests(Case):
     """``available_bytes`` is the connection's window as the client sees it."""
@@ -62,8 +95,8 @@ class ConnectionTests(Case):
     def setUp(self):
         self.connect(window_bytes_min=SMALL_WINDOW_BYTES)
 
-    def send(self, frames=b""):
-        self.server.receive(frames, self.now)
+    def send(self, sent_bytes=b""):
+        self.server.receive(sent_bytes, self.now)
         for sent in self.out():
             if sent.kind == WINDOW_UPDATE and not sent.stream:
                 increment = int.from_bytes(sent.payload, "big")

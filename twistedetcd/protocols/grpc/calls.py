@@ -195,6 +195,7 @@ class Call(Stream):
     plain = True  # the response needs no header and no encoding of its own
     receiver: Receiver | None = None
     partial: bytearray | None = None
+    opened_at = 0.0  # when its headers were read
     deadline: float | None = None
     on_cancelled: Callable[[], None] | None = None
     again: Callable[[], object] | None = None

@@ -15,7 +15,11 @@ from __future__ import annotations
 
 from math import inf
 
-from twistedetcd.protocols.http2.framing import CONNECTION_RECEIVE_WINDOW, REQUEST_WINDOW_BYTES
+from twistedetcd.protocols.http2.framing import (
+    CONNECTION_RECEIVE_WINDOW,
+    FRAME_BYTES_MAX,
+    REQUEST_WINDOW_BYTES,
+)
 from twistedetcd.protocols.http2.hpack import Header
 
 SMALL_WINDOW_BYTES = 2 * REQUEST_WINDOW_BYTES
@@ -26,6 +30,18 @@ GROW_BELOW_SECONDS = 0.2
 """This is well below half of `SHRINK_ABOVE_SECONDS`, so that a doubled window does not shrink again."""
 ROUND_TRIP_SECONDS_MAX = 1.0
 """A longer measurement shows a busy machine, and not a distant one."""
+STARVED_SECONDS_MIN = 0.5
+"""Without a backlog in its client, a request's body follows its headers within a round trip or two."""
+
+
+def is_starved(request_bytes: int, waited_seconds: float) -> bool:
+    """
+    Return whether an unfinished request needs the largest window.
+
+    Go's client sends one frame of each waiting call in turn.  So each frame of a large request would wait for
+    the client's whole backlog, and the request would time out beside small ones that succeed.
+    """
+    return request_bytes > FRAME_BYTES_MAX and waited_seconds >= STARVED_SECONDS_MIN
 
 
 class ReceiveWindow:

@@ -126,6 +126,12 @@ class ServerConnection(BaseConnection):
             self._receive_window.on_large_request(self._last_received_at, stream.receive_window)
             self._refill_window()
 
+    def open_largest_window(self) -> None:
+        """Let the client send its whole backlog.  The window can then shrink again."""
+        if self._receive_window.size_bytes < CONNECTION_RECEIVE_WINDOW:
+            self._receive_window.on_large_request(self._last_received_at, CONNECTION_RECEIVE_WINDOW)
+            self._refill_window()
+
     def has_moved_on_from(self, stream: Stream) -> bool:
         """Return whether the client has reset a stream, and has opened another since."""
         return 0 < stream.reset_after_id < self._highest_stream_id
@@ -266,7 +272,7 @@ class ServerConnection(BaseConnection):
         stream = self.streams.get(stream_id)
         if stream is None:
             # The frame was sent before the peer saw our RST_STREAM (RFC 9113, 5.1).
-            if stream_id in self._locally_reset_stream_ids:
+            if self._may_have_been_reset(stream_id):
                 if not length:
                     self._flood_token_buckets.spend_tokens(EMPTY_DATA_FRAME_LIMIT, self._last_received_at)
                 return
@@ -339,7 +345,7 @@ class ServerConnection(BaseConnection):
                 raise ConnectionFaultError(
                     ErrorCode.PROTOCOL_ERROR, f"stream ID {stream_id} is reused or out of order"
                 )
-            if stream_id not in self._locally_reset_stream_ids:
+            if not self._may_have_been_reset(stream_id):
                 raise ConnectionFaultError(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
             return
         if stream.is_remote_closed:
