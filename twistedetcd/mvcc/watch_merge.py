@@ -57,7 +57,14 @@ class ReceiverKind(Enum):
     TRANSCODING = auto()
     """It converts responses to JSON.  Watches share the conversion of a whole batch, but not of its parts."""
     PER_REVISION = auto()
-    """It runs code for each revision, as an in-process watch and an election's observer do."""
+    """It runs code for each revision, as an election's observer does."""
+    IN_PROCESS = auto()
+    """
+    It runs an application's code for each revision, and counts as `PER_REVISION` in a merge.
+
+    It gets history in slices as large as a gRPC watch does.  A busy application has few turns, so with
+    smaller slices its watches would stay behind until a compaction cancels them.
+    """
 
 
 def get_receiver_kind(receiver: object) -> ReceiverKind:
