@@ -209,24 +209,30 @@ class WriteOrderTests(StallCase):
         self.clock.advance(10)
         self.assertEqual([2], self.applied)
 
-    def test_cancelled_write_is_discarded_with_the_last_call_of_its_suspended_connection(self):
-        for last in ("read", "write"):
+    def test_overtaken_write_is_discarded_with_the_last_call_of_its_suspended_connection(self):
+        for names in (("read", "write"), ("write", "read")):
             self.applied.clear()
-            self.stall(9)
-            calls = {"read": self.call(RANGE_PATH), "write": self.put(1)}
+            self.stall(9, members=(1, 2))
+            reads = [self.call(RANGE_PATH) for _ in range(2)]
+            writes = [self.put(1) for _ in range(2)]
             self.clock.advance(6.5)
-            for name in sorted(calls, key=last.__eq__):
-                calls[name].cancel()
-                self.failureResultOf(calls[name], CancelledError)
+            self.response_of(self.put(2), 0.1)
+            calls_by_name = {"read": reads, "write": writes}
+            for name in names:
+                for call in calls_by_name[name]:
+                    call.cancel()
+                    self.failureResultOf(call, CancelledError)
             self.clock.advance(3)
-            self.assertEqual([], self.applied, last)
+            self.assertEqual([2], self.applied, names)
 
-    def test_suspended_connection_without_a_cancelled_write_stays_open(self):
+    def test_suspended_connection_stays_open_until_its_cancelled_write_is_overtaken(self):
         """The member may accept no other connection."""
         self.stall(9)
         self.network.stop_listening(1)
+        self.cancel_put(1)
         self.clock.advance(6.5)
-        self.response_of(self.put(1), 2)
+        self.response_of(self.put(2), 2)
+        self.assertEqual([1, 2], self.applied)
         self.network.listen(1, self.servers.ports[1])
 
     def test_revocation_does_not_wait_for_a_stalled_write(self):

@@ -9,7 +9,7 @@ So a write takes the connection of the writes in flight, and waits while that co
 does not wait for a connection that is merely full, because a proxy's stream limit would then slow all writes.
 
 A write that its caller has abandoned can still arrive, and undo a later write.  So it counts as in flight
-until the server sends something.  A suspended connection that holds nothing else closes itself.
+until the server sends something.  A suspended connection without calls is closed instead of awaited.
 """
 
 from __future__ import annotations
@@ -48,6 +48,6 @@ class WriteOrder:
     def allowed_connections(self, connections: Sequence[Connection]) -> Sequence[Connection]:
         """Return those of an endpoint's connections that the next write may take."""
         writing = [one for one in connections if one in self._write_counts or one.has_abandoned_write]
-        if any(connection.is_suspended for connection in writing):
+        if any(connection.is_suspended and connection.has_calls for connection in writing):
             return ()
         return [connection for connection in writing if connection.can_open_stream] or connections
