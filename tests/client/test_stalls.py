@@ -235,6 +235,18 @@ class WriteOrderTests(StallCase):
         self.assertEqual([1, 2], self.applied)
         self.network.listen(1, self.servers.ports[1])
 
+    def test_cancelled_revocation_does_not_arrive_after_a_later_write(self):
+        """That write could grant the lease again."""
+        self.handlers[LEASE_REVOKE_RPC_PATH] = lambda call, _: self.applied.append("revocation")
+        self.stall(9)
+        revocation = self.channel.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=1))
+        revocation.cancel()
+        self.failureResultOf(revocation, CancelledError)
+        self.clock.advance(6.5)
+        self.response_of(self.put(1), 0.1)
+        self.clock.advance(3)
+        self.assertEqual([1], self.applied)
+
     def test_revocation_does_not_wait_for_a_stalled_write(self):
         """A client that closes has only a second to release its locks."""
         self.handlers[LEASE_REVOKE_RPC_PATH] = lambda call, _: call.reply(b"")
