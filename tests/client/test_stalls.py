@@ -225,7 +225,7 @@ class WriteOrderTests(StallCase):
             self.clock.advance(3)
             self.assertEqual([2], self.applied, names)
 
-    def test_suspended_connection_stays_open_until_its_cancelled_write_is_overtaken(self):
+    def test_suspended_connection_stays_open_if_no_write_has_overtaken_it(self):
         """The member may accept no other connection."""
         self.stall(9)
         self.network.stop_listening(1)
@@ -235,7 +235,7 @@ class WriteOrderTests(StallCase):
         self.assertEqual([1, 2], self.applied)
         self.network.listen(1, self.servers.ports[1])
 
-    def test_cancelled_revocation_does_not_arrive_after_a_later_write(self):
+    def test_cancelled_revocation_on_an_idle_connection_does_not_follow_a_later_write(self):
         """That write could grant the lease again."""
         self.handlers[LEASE_REVOKE_RPC_PATH] = lambda call, _: self.applied.append("revocation")
         self.stall(9)
@@ -246,6 +246,31 @@ class WriteOrderTests(StallCase):
         self.response_of(self.put(1), 0.1)
         self.clock.advance(3)
         self.assertEqual([1], self.applied)
+
+    def test_cancelled_write_on_an_idle_connection_does_not_follow_a_revocation(self):
+        """That write could be the lease's grant."""
+        self.handlers[LEASE_REVOKE_RPC_PATH] = lambda call, _: call.reply(b"")
+        self.stall(9)
+        self.cancel_put(1)
+        self.clock.advance(6.5)
+        self.response_of(self.channel.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=1)), 0.1)
+        self.clock.advance(3)
+        self.assertEqual([], self.applied)
+
+    def test_write_before_the_last_input_does_not_close_a_suspended_connection(self):
+        self.channel = self.open(1, 2)
+        for number in range(2):
+            self.response_of(self.put(number))
+        reads = [self.call(RANGE_PATH) for _ in range(2)]
+        for read in reads:
+            self.response_of(read)
+        old_ends = list(self.network.ends)
+        self.stall_open_connections(9)
+        reads = [self.call(RANGE_PATH).addTimeout(1, self.clock) for _ in range(2)]
+        self.clock.advance(10)
+        for read in reads:
+            self.failureResultOf(read)
+        self.assertEqual([], [end for end in old_ends if end.is_closed])
 
     def test_revocation_does_not_wait_for_a_stalled_write(self):
         """A client that closes has only a second to release its locks."""

@@ -12,7 +12,7 @@ Draining  None                        With its last call: closed
 
 Any input makes a suspect or suspended connection healthy.  The two times are the default timeout and interval
 of the keepalive.  Silence closes a draining connection as soon as it would close any other.  A suspended
-connection without calls is closed at once if a write has taken another connection; see `write_order`.
+connection without calls is closed at once if a write has taken another connection during its silence.
 
 A frozen server keeps its connections open, and a firewall drops them without notice, so only a ping can tell
 a slow call from a dead connection.  A cancellation is weaker evidence than a timeout: a lease gives up a

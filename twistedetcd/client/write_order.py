@@ -9,7 +9,7 @@ So a write takes the connection of the writes in flight, and waits while that co
 does not wait for a connection that is merely full, because a proxy's stream limit would then slow all writes.
 
 A write that its caller has abandoned can still arrive, and undo a later write.  So it counts as in flight
-until the server sends something.  A suspended connection without calls is closed instead of awaited.
+until the server sends something.  The next write closes an idle suspended connection instead of waiting.
 """
 
 from __future__ import annotations
