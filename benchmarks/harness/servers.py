@@ -171,6 +171,9 @@ def find_leader(server: Server) -> Server:
 
 
 def log_tail(log: Path) -> str:
-    """Return the end of an error message, which quotes the last line of a log."""
+    """Return the end of an error message, which quotes a log's fatal error, or else its last line."""
     lines = log.read_text(errors="replace").strip().splitlines()
+    for line in lines:
+        if '"level":"fatal"' in line:  # A member logs its shutdown after this line.
+            return f"; it logged: {line}"
     return f"; its log ends with: {lines[-1]}" if lines else "."

@@ -25,9 +25,18 @@ from benchmarks.harness.programs import (
     our_program,
     takes_flags,
 )
-from benchmarks.harness.servers import start
+from benchmarks.harness.servers import log_tail, start
 from tests.tiers import extended
 from twistedetcd.protocols.http2.framing import DATA, frame
+
+
+class LogTailTests(SynchronousTestCase):
+    def test_fatal_error_is_quoted_rather_than_the_shutdown_that_follows_it(self) -> None:
+        log = Path(self.mktemp())
+        log.write_text('{"level":"fatal","msg":"cannot listen"}\n{"level":"info","msg":"closed"}\n')
+        self.assertIn("cannot listen", log_tail(log))
+        log.write_text("first\nlast\n")
+        self.assertEqual("; its log ends with: last", log_tail(log))
 
 
 class WatchTests(SynchronousTestCase):
