@@ -40,7 +40,8 @@ class OldJWTTests(GuardCase):
         self.serve()
 
     def issue_token(self):
-        return jwt.encode({"username": "ann", "revision": self.auth.revision}, self.key, "EdDSA").encode()
+        claims = {"username": "ann", "revision": self.auth.revision}
+        return jwt.encode(claims, jwt.Key.load(self.key, "EdDSA")).encode()
 
     def assert_served(self, path, token, **fields):
         call = self.start(path, token, **fields)

@@ -8,6 +8,7 @@ import warnings
 from base64 import urlsafe_b64decode
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -193,6 +194,14 @@ class SignedTokenTests(TokenCase):
                 self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
             catch_warnings.assert_not_called()
 
+    def test_tokens_work_with_a_pyjwt_that_has_no_key_class(self):
+        """An embedding application may pin a PyJWT before 2.16."""
+        older = SimpleNamespace(PyJWS=jwt.PyJWS, PyJWTError=jwt.PyJWTError)
+        with patch("twistedetcd.api.security.jwtkeys.jwt", older), warnings.catch_warnings(action="ignore"):
+            for method in "HS256", "ES256":
+                tokens = self.tokens(method, *self.key(method))
+                self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
+
     def test_application_still_checks_the_length_of_its_own_keys(self):
         short_key = rsa.generate_private_key(65537, 1024)
         private, _ = _pem(short_key, self.mktemp())
@@ -200,7 +209,7 @@ class SignedTokenTests(TokenCase):
         for method in "RS256", "PS256":
             token = self.log_in(self.tokens(method, private))
             with self.assertRaises(jwt.InvalidKeyError):
-                jwt.decode(token, short_key.public_key(), [method], options=strict)
+                jwt.decode(token, jwt.Key.load(short_key.public_key(), method), options=strict)
 
     def test_key_that_loads_but_cannot_sign_is_rejected_at_startup(self):
         """1024 bits are too few for PS512."""
@@ -216,7 +225,7 @@ class SignedTokenTests(TokenCase):
         self.wall += 1.0
         self.assertIsNone(tokens.caller(token))
         claims = {"username": "root", "revision": 1, "nbf": self.wall + 5}
-        later = jwt.encode(claims, Path(private).read_bytes(), "ES256")
+        later = jwt.encode(claims, jwt.Key.load(Path(private).read_bytes(), "ES256"))
         self.assertIsNone(tokens.caller(later))
         self.wall += 5.0
         self.assertIsNotNone(tokens.caller(later))
@@ -225,10 +234,11 @@ class SignedTokenTests(TokenCase):
         private, _ = self.key("HS256")
         tokens = self.tokens("HS256", private)
         secret = Path(private).read_bytes()
+        key = jwt.Key.from_secret(secret, "HS256")
         good = {"username": "root", "revision": 3, "exp": NOW + 10}
-        self.assertEqual(Caller("root", 3), tokens.caller(jwt.encode(good, secret, "HS256")))
+        self.assertEqual(Caller("root", 3), tokens.caller(jwt.encode(good, key)))
         self.assertEqual(
-            Caller("root", 3), tokens.caller(jwt.encode(good | {"aud": "x", "iat": NOW * 2}, secret, "HS256"))
+            Caller("root", 3), tokens.caller(jwt.encode(good | {"aud": "x", "iat": NOW * 2}, key))
         )
         for bad in (
             {"revision": 3},
@@ -239,11 +249,11 @@ class SignedTokenTests(TokenCase):
             good | {"revision": float("inf")},
             good | {"exp": "soon"},
         ):
-            self.assertIsNone(tokens.caller(jwt.encode(bad, secret, "HS256")), bad)
+            self.assertIsNone(tokens.caller(jwt.encode(bad, key)), bad)
         for token in (
-            jwt.encode(good, secret, "HS512"),
+            jwt.encode(good, jwt.Key.from_secret(secret, "HS512")),
             jwt.encode(good, "", "none"),
-            jwt.encode(good, b"x" * 64, "HS256"),
+            jwt.encode(good, jwt.Key.from_secret(b"x" * 64, "HS256")),
             "",
             "a.b.c",
             "\N{SNOWMAN}" * 1000,

@@ -186,7 +186,7 @@ class JWTLockTests(TokenRules, SignedTokenCase):
 
     def token_with_a_future_revision(self):
         expires = self.member.clock.seconds() + TOKEN_TTL_SECONDS
-        return jwt.encode({"username": "ann", "revision": 10**9, "exp": expires}, SECRET)
+        return jwt.encode({"username": "ann", "revision": 10**9, "exp": expires}, jwt.Key.from_secret(SECRET))
 
     def test_token_from_before_a_change_of_users_starts_no_wait(self):
         token = self.log_in()

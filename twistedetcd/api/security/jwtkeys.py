@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
-from jwt import PyJWS, PyJWTError
 from jwt.algorithms import HMACAlgorithm, get_default_algorithms
 
 from twistedetcd.config.tokens import SignedTokenOptions
@@ -57,8 +57,6 @@ class JWTKeys:
 
     def __init__(self, method: str, signing: Any, verifying: Any) -> None:
         self._signing_method = method
-        self._signing_key = signing
-        self._verification_key = verifying
         self.can_sign = signing is not None
         # This creates new objects.  `jwt.get_algorithm_by_name` returns one that an application shares.
         algorithm = get_default_algorithms()[method]
@@ -68,8 +66,16 @@ class JWTKeys:
         # PyJWT warns of short keys, which etcd accepts.  `warnings.catch_warnings` cannot hide that, because
         # it is not thread-safe: it could leave an embedding application's warnings turned off.
         algorithm.check_key_length = lambda key: None  # type: ignore[method-assign]
-        self._jws_codec = PyJWS(algorithms=[])
+        self._jws_codec = jwt.PyJWS(algorithms=[])
         self._jws_codec.register_algorithm(method, algorithm)
+        self._verification_key = self._bind(verifying)
+        self._signing_key = self._bind(signing) if self.can_sign else signing
+
+    def _bind(self, key: Any) -> Any:
+        # PyJWT 2.16 deprecates keys without an algorithm, but an application may pin an earlier version.
+        if hasattr(jwt, "Key"):
+            return jwt.Key.load(key, self._signing_method, jws=self._jws_codec)
+        return key
 
     def sign(self, claims: Mapping[str, Any]) -> str:
         """Return a token with these claims."""
@@ -86,7 +92,7 @@ class JWTKeys:
         try:
             payload = self._jws_codec.decode(token, self._verification_key, [self._signing_method])
             claims = json.loads(payload)
-        except (PyJWTError, ValueError, RecursionError) as error:
+        except (jwt.PyJWTError, ValueError, RecursionError) as error:
             raise ValueError(type(error).__name__) from error
         if not isinstance(claims, dict):
             raise ValueError("the JWT claims are not a JSON object")
@@ -109,7 +115,7 @@ def read_jwt_keys(options: SignedTokenOptions) -> JWTKeys:
         keys = JWTKeys(method, signing, verifying)
         if keys.can_sign:
             keys.verify(keys.sign({}))
-    except (PyJWTError, ValueError, TypeError) as error:
+    except (jwt.PyJWTError, ValueError, TypeError) as error:
         path = options.private_key_file or options.public_key_file
         raise MemberError(f"--auth-token: the key in {path} is unsuitable for {method}: {error}") from error
     return keys
