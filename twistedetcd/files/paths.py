@@ -43,6 +43,14 @@ def is_link(path: str | os.PathLike[str]) -> bool:
     return stat.S_ISLNK(_read_mode(path, follow_symlinks=False) or 0)
 
 
+def is_same_file(path: str, status: os.stat_result) -> bool:
+    """Return whether a path leads to the file or directory with this status.  Raises if access is denied."""
+    try:
+        return os.path.samestat(os.stat(path), status)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+
+
 def _read_mode(path: str | os.PathLike[str], *, follow_symlinks: bool) -> int | None:
     try:
         return os.stat(path, follow_symlinks=follow_symlinks).st_mode

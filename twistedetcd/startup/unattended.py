@@ -36,6 +36,8 @@ class Starter(NamedTuple):
     reactor: Any
     actions: AutomaticActions
     on_waiting: Callable[[str], None]
+    lock_data_directory: Callable[[], Awaitable[bool]]
+    """See `twistedetcd.startup.waiting.AutoEnvironment`."""
     open_member: Callable[[JoinInfo | None], Awaitable[Deferred[None]]]
     """Opens the data directory, and returns a Deferred of the member's readiness."""
 
@@ -102,6 +104,7 @@ async def open_unattended(
         starter.actions,
         on_waiting,
         open_restore_environment(config, starter.reactor),
+        starter.lock_data_directory,
     )
     try:
         return await open_when_ready(config, environment, open_member, last_run)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -50,6 +50,8 @@ class AutoEnvironment(NamedTuple):
     on_waiting: Callable[[str], None] = lambda step: None
     """Called with an `AwaitedStep` before the member waits for it."""
     backups: RestoreEnvironment | None = None
+    lock_data_directory: Callable[[], Awaitable[bool]] = lambda: succeed(False)
+    """Locks the directory that is at the member's path now, and returns whether that had to wait."""
 
 
 class InProgress(MustWait):
@@ -99,8 +101,8 @@ class WaitLog:
         await deferLater(self._clock, seconds)
 
 
-async def lock_directory(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
-    """Take the lock that protects a directory while it has no open WAL.  Return whether that had to wait."""
+async def lock_enrollment(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
+    """Take the lock that excludes earlier releases while no WAL is open.  Return whether that had to wait."""
     files, has_waited = directory.files, False
     while True:
         make_directory(files, directory.member)

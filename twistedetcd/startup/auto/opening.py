@@ -24,7 +24,7 @@ from twistedetcd.startup.awaited_step import AwaitedStep
 from twistedetcd.startup.restoring.automatic import restore_single_member
 from twistedetcd.startup.restoring.succession import HistoryCheck
 from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
-from twistedetcd.startup.waiting import AutoEnvironment, WaitLog, lock_directory
+from twistedetcd.startup.waiting import AutoEnvironment, WaitLog, lock_enrollment
 from twistedetcd.util.logger import Logger
 
 HISTORY_RETRY_SECONDS = 3.0
@@ -74,6 +74,9 @@ async def open_when_ready(
         if isinstance(error, DirectoryChangedError):
             await wait_until_settled(environment.clock, directory)
             error = status = None
+        # After a late mount, or a move of the directory, the member holds the lock of another directory.
+        if await environment.lock_data_directory():
+            error = status = None  # The other program may have changed the data.
         if error is None and not directory.has_automatic_restore and has_data():
             try:
                 if not config.force_new_cluster:
@@ -96,7 +99,7 @@ async def open_when_ready(
             check_seeds(config)
         _check_plugins(config)
         directory.reject_unfinished_restore(has_wal=wal.exists(), is_resuming=bool(config.restore_if_empty))
-        lock, has_waited = await lock_directory(directory, environment)
+        lock, has_waited = await lock_enrollment(directory, environment)
         with closing(lock):
             directory.discard_automatic_restore()
             try:
