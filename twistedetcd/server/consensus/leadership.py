@@ -6,10 +6,18 @@ from twistedetcd.raft.types import NO_MEMBER, Role, SoftState
 from twistedetcd.util.log_events import log_event, routine, seconds
 from twistedetcd.util.logger import Logger
 
+_SHARED_PROCESS_ADVICE = (
+    "the application that embeds this member probably blocked its reactor or held the GIL; "
+    "move blocking I/O to a thread, and long computations to another process"
+)
+
 
 class LeaderChangeRecorder:
     """
     Logs and counts the leader changes that this member sees.
+
+    Args:
+        owns_process: False if an application embeds the member.
 
     Attributes:
         leader_change_count: Number of new leaders seen.
@@ -18,7 +26,8 @@ class LeaderChangeRecorder:
 
     _log = Logger()
 
-    def __init__(self, local_id: int) -> None:
+    def __init__(self, local_id: int, owns_process: bool = True) -> None:
+        self._owns_process = owns_process
         self._local_id_hex = f"{local_id:x}"
         self._last_leader_id, self._last_raft_role = NO_MEMBER, Role.FOLLOWER
         self.leader_change_count = self.late_heartbeat_count = 0
@@ -44,6 +53,7 @@ class LeaderChangeRecorder:
     def record_late_heartbeat(self, interval: float, exceeded: float) -> None:
         """Count and log a heartbeat that the leader sent late."""
         self.late_heartbeat_count += 1
+        advice = {} if self._owns_process else {"advice": _SHARED_PROCESS_ADVICE}
         log_event(
             routine(self._log.warn),
             "leader failed to send out heartbeat on time; took too long, "
@@ -51,4 +61,5 @@ class LeaderChangeRecorder:
             heartbeat_interval=seconds(interval),
             expected_duration=seconds(2 * interval),
             exceeded_duration=seconds(exceeded),
+            **advice,
         )
