@@ -37,6 +37,26 @@ class LocalFilesTests(SynchronousTestCase):
             self.assertEqual(b"0123456789", file.read(0, 10))
             self.assertEqual(b"123456789", file.read(1, 100))
 
+    def test_close_unlocks_a_file_whose_descriptor_a_forked_child_shares(self) -> None:
+        """Otherwise no WAL segment could be purged for as long as the child lives."""
+        file = self.files.open(self.path, create=True)
+        file.lock()
+        self.addCleanup(os.close, os.dup(file._descriptor))  # A fork shares a descriptor in the same way.
+        file.close()
+        other = self.files.open(self.path)
+        self.addCleanup(other.close)
+        self.assertIsNone(other.lock())
+
+    def test_close_in_a_forked_child_leaves_the_parents_lock(self) -> None:
+        file = self.files.open(self.path, create=True)
+        file.lock()
+        self.addCleanup(os.close, os.dup(file._descriptor))
+        with mock.patch("os.getpid", return_value=os.getpid() + 1):
+            file.close()
+        other = self.files.open(self.path)
+        self.addCleanup(other.close)
+        self.assertRaises(BlockingIOError, other.lock)
+
     def test_make_directory_reports_a_dangling_symbolic_link(self) -> None:
         path = os.path.abspath(self.mktemp())
         os.symlink("nowhere", path)

@@ -16,7 +16,7 @@ from contextlib import suppress
 
 from twistedetcd.errors import MemberError
 from twistedetcd.files.directories import make_directory
-from twistedetcd.files.local import LOCAL_FILES
+from twistedetcd.files.local import LOCAL_FILES, unlock_and_close
 from twistedetcd.files.paths import is_same_file
 from twistedetcd.interfaces import IFiles
 
@@ -104,11 +104,5 @@ class DirectoryLock:
         descriptor, self._descriptor = self._descriptor, None
         locking_pid, self._locking_pid = self._locking_pid, 0
         self._status = None
-        if descriptor is None:
-            return
-        try:
-            # A forked child shares the lock.  It must neither keep the lock held, nor end it for its parent.
-            if locking_pid == os.getpid():
-                fcntl.flock(descriptor, fcntl.LOCK_UN)
-        finally:
-            os.close(descriptor)
+        if descriptor is not None:
+            unlock_and_close(descriptor, locking_pid)
