@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+SECOND_WORKER_ADVICE = (
+    "the likely cause is a second worker process that starts the same member; "
+    'see "Several worker processes" in docs/asyncio.md'
+)
+"""Why an embedded member waits for `AwaitedStep.DIRECTORY_LOCK`."""
+
 
 class AwaitedStep(StrEnum):
     """What a start waits for.  The values are public, as the argument of ``EtcdService.on_waiting``."""
