@@ -1,15 +1,20 @@
-"""A call that is read together with its cancellation."""
+"""Which cancelled calls a member skips, and which connections get the largest window."""
+
+from unittest.mock import Mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocols.client import START, data, headers, message, request, reset
-from twistedetcd.api.overload import may_skip_cancelled_call
+from tests.protocols.client import START, data, frames, headers, message, request, reset
+from tests.server.harness import MemberHarness
+from twistedetcd.api.overload import may_skip_cancelled_call, member_input_policy
 from twistedetcd.errors import Code
 from twistedetcd.pb.queues import delete_candidate_request
 from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.server import Connection, Method
+from twistedetcd.protocols.http2.framing import CONNECTION_RECEIVE_WINDOW, DEFAULT_WINDOW_BYTES, WINDOW_UPDATE
+from twistedetcd.protocols.http2.receive_window import SMALL_WINDOW_BYTES
 from twistedetcd.protocols.input_policy import InputPolicy
 
 PUT = PATH_BY_NAME["KV/Put"].encode()
@@ -67,3 +72,21 @@ class SkippingTests(SynchronousTestCase):
     def test_server_skips_nothing_by_default(self):
         self.policy = None
         self.assertEqual([1, 3], self.started_streams(call(1), reset(1), call(3)))
+
+
+class WindowTests(SynchronousTestCase):
+    def window_after_opening(self, name):
+        """Return the connection's window, as Go's client sees it once it has opened a stream."""
+        path = PATH_BY_NAME[name].encode()
+        policy = member_input_policy(MemberHarness().start().member)
+        connection = Connection({path: Method(stream=lambda call: Mock())}, lambda: None, input_policy=policy)
+        connection.receive(START + headers(1, [*request(path), (b"user-agent", b"grpc-go/1.71.1")]), 0.0)
+        sent = frames(b"".join(connection.take_output()))
+        updates = [one for one in sent if one.kind == WINDOW_UPDATE and not one.stream]
+        return DEFAULT_WINDOW_BYTES + sum(int.from_bytes(one.payload, "big") for one in updates)
+
+    def test_go_client_that_renews_leases_gets_the_largest_window(self):
+        self.assertEqual(CONNECTION_RECEIVE_WINDOW, self.window_after_opening("Lease/LeaseKeepAlive"))
+
+    def test_go_client_that_watches_keeps_the_small_window(self):
+        self.assertEqual(SMALL_WINDOW_BYTES, self.window_after_opening("Watch/Watch"))

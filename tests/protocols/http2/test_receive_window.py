@@ -172,6 +172,11 @@ class ConnectionTests(Case):
         self.send(frame(SETTINGS, 0, 0, SETTINGS_ENTRY_STRUCT.pack(4, MIB)) + window(0, 16 * MIB))
         self.assertLess(self.available_bytes, 256 * KIB)
 
+    def test_largest_window_that_is_kept_does_not_shrink_with_slow_reads(self):
+        self.server.keep_largest_window()
+        self.send()
+        self.assertEqual([16 * MIB] * 2, [self.send_until_refill(60) for _ in range(2)])
+
     def test_window_is_the_largest_by_default(self):
         self.connect()
         self.assertEqual(16 * MIB, self.available_bytes)
