@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from google.protobuf.message import Message
+from twisted.internet.defer import Deferred
 
+from tests.logs import captured_logs
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.alarms import CORRUPT, NOSPACE
-from twistedetcd.errors import NoSpaceError
+from twistedetcd.errors import MemberError, NoSpaceError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY
 from twistedetcd.testing.simulation.machine import Machine
@@ -16,6 +18,7 @@ from twistedetcd.testing.simulation.machine import Machine
 QUOTA_BYTES = 200_000
 VALUE_BYTES = 2000
 CHECK_SECONDS = 15.0
+SAVE_FIRST = "Save the data of both sides before you replace a member"
 
 
 class AlarmScenario(MembershipScenario):
@@ -256,6 +259,14 @@ class PeriodicCorruptionCheckTests(CorruptionScenario):
         [alarm] = self.assembly(self.leader).member.alarms.active()
         self.assertEqual((CORRUPT, 0), (alarm.alarm, alarm.memberID))
 
+    def test_log_says_to_save_both_sides_whether_or_not_a_hash_has_a_majority(self) -> None:
+        for member, beginning in (self.leader.member_id, ""), (0, "No hash has a majority. "):
+            with captured_logs() as events:
+                self.change_alarm(pb.AlarmRequest.ACTIVATE, CORRUPT, member)
+                self.run_for(1.0)
+            [advice] = {event["recovery"] for event in events if "recovery" in event}
+            self.assertRegex(advice, f"^{beginning}{SAVE_FIRST}")
+
     def test_lagging_or_partitioned_member_raises_no_corruption_alarm(self) -> None:
         away = self.followers[0]
         self.isolate(away)
@@ -301,3 +312,13 @@ class InitialCorruptionCheckTests(CorruptionScenario):
         self.crash_and_hold(corrupted)
         self.world.problems.clear()
         self.request_ok(pb.PutRequest(key=b"k"))
+
+    def test_member_that_differs_says_to_save_both_sides(self) -> None:
+        self.request_ok(pb.PutRequest(key=b"a", value=b"good"))
+        corrupted = self.followers[0]
+        self.corrupt_value(corrupted)
+        checking = Deferred.fromCoroutine(
+            self.assembly(corrupted).member.corruption_checker.run_initial_check()
+        )
+        self.run_for(1.0)
+        self.assertIn(SAVE_FIRST, self.failureResultOf(checking, MemberError).getErrorMessage())
