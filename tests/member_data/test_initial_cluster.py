@@ -137,7 +137,13 @@ class JoinTests(SynchronousTestCase):
         served = self.ours._replace(name="m1", client_urls=("http://a:2",))
         flags = config(cluster="m1=http://a:1,m1=http://b:1,x=http://[::1]:1")
         error = self.assertRaises(MemberError, join, flags, [self.peer, served], 9)
-        self.assertIn("member 5 has already been bootstrapped: if its data is lost, remove it", str(error))
+        self.assertRegex(str(error), "member 5 has already been bootstrapped: .* data is lost, remove it")
+
+    def test_joiner_with_the_name_of_another_member_is_first_told_to_correct_its_name(self) -> None:
+        flags = config(cluster="m1=http://[::1]:1,m2=http://a:1,m2=http://b:1")
+        error = self.assertRaises(MemberError, join, flags, [self.peer._replace(name="m1"), self.ours], 9)
+        first_advice, _, _ = str(error).partition("remove")
+        self.assertIn("if m1 (http://[::1]:1) is another member, correct --name", first_advice)
 
     def test_initial_cluster_may_omit_members_that_have_not_started(self) -> None:
         late = Member(3, ("http://d:1",))
