@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
 from typing import Any
 
@@ -10,7 +11,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 from zope.interface.verify import verifyObject
 
-from tests.manual import programs
+from tests.manual import DOCS, programs
 from tests.service.support import ServiceCase, config_of
 from twistedetcd import connect, txn
 from twistedetcd.errors import Code, EtcdError
@@ -78,6 +79,23 @@ class InterceptorTests(TestCase):
         self.assertIsNone((yield etcd.client.get(b"a")))
         refused = yield self.assertFailure(etcd.client.put(b"a", b"1"), EtcdError)
         self.assertEqual((Code.UNAVAILABLE, "only reads here"), (refused.code, str(refused)))
+
+
+class WatchResumptionTests(ServiceCase):
+    """The rule in docs/guarantees.md for a program that handles one event at a time."""
+
+    async def test_new_watch_has_the_rest_of_a_transaction(self) -> None:
+        [word] = re.findall(
+            r"resume \*\*(at|after)\*\* the `mod_revision`", (DOCS / "guarantees.md").read_text()
+        )
+        client = (await self.started()).client
+        await client.txn([], [txn.put("a", ""), txn.put("b", "")])
+        await client.put("c", "")
+        async with client.watch("a", "z", revision=1) as watch:
+            handled = await watch.next()
+        revision = handled.kv.mod_revision + {"at": 0, "after": 1}[word]
+        async with client.watch("a", "z", revision=revision) as watch:
+            self.assertEqual([b"a", b"b", b"c"], [event.kv.key for event in await watch.batch()])
 
 
 class UserNameTests(ServiceCase):
