@@ -194,7 +194,28 @@ class SelfManagingSingleMemberTests(SingleMember, ClusterCase):
 
 @if_long
 class StaticThreeMemberTests(ThreeMembers, ClusterCase):
-    pass
+    def test_salvage_needs_the_bootstrap_settings_on_members_that_were_replaced(self):
+        self.start_cluster(self.NAMES)
+        stop, *_, dump, revert = commands_of("Without a backup")
+        self.run_command(stop)
+        shutil.copytree(self.damaged.data, self.scratch / "m1.etcd")
+        self.run_command(dump)
+        for name in self.NAMES:
+            for command in commands_of("Moving data aside"):
+                self.run_command(command, name)
+        after_member_add = "--initial-cluster-state=existing"
+        status, _ = self.wait_for_exit(self.damaged, after_member_add)
+        self.assertNotEqual(0, status)
+        [state] = re.findall(
+            r"`(--initial-cluster-state=\w+)`", section(DOCS / "emergencies.md", "Without a backup")
+        )
+        for name in self.NAMES:
+            self.members[name].run(after_member_add, state, self.members.initial_cluster(self.NAMES))
+        for name in self.NAMES:
+            self.members.wait_ready(name)
+        *_, confirmation = self.run_command(revert).splitlines()
+        self.run_command(confirmation)
+        self.assert_is_repaired()
 
 
 @if_long

@@ -7,10 +7,11 @@ from pathlib import Path
 from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
 from tests.interop.manual.emergency_commands import BUMP, Operator, commands_of
+from tests.interop.procedures import DOCS, section
 from tests.interop.self_managing import AUTO, eventually
 from tests.interop.servers import wait_until
 from tests.tiers import if_long
-from twistedetcd.pb.rpc_pb2 import CompactionRequest, PutRequest
+from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest, CompactionRequest, PutRequest
 
 NAMES = ("m1", "m2", "m3")
 PUTS_IN_FLIGHT = 500
@@ -128,27 +129,37 @@ class RolledBackDisks(Operator):
         wait_until(lambda: "divergence" in self.warnings(), "the warning")
 
     def save_and_compare_both_sides(self):
-        """Follow steps 1 to 4 of the advice, and return the command of step 6."""
-        check, stop, export, save, *dumps, diff, revert = commands_of("The members disagree")
+        """Follow steps 1 to 4 of the advice, and return the commands of the steps after 5."""
+        check, stop, export, save, dump_m1, dump_m3, diff, *last = commands_of("The members disagree")
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=CORRUPT, memberID=self.members.id("m3"))
+        self.members["m1"].call("/etcdserverpb.Maintenance/Alarm", alarm)
+        wait_until(lambda: "CORRUPT" in self.warnings(), "the warning of the alarm")
         report = self.run_command(check, status=1)
+        [member_id] = set(re.findall(r"Member (\w+) has the alarm CORRUPT", report))
+        self.assertIn(f"{member_id}, started, m3,", self.run_command("twistedetcdctl member list"))
         self.assertRegex(report, r"divergence: This member's data differs from that of m3\. Save")
         self.assertIn('see "The members disagree" in docs/emergencies.md', report)
-        for command in (stop, export, save, *dumps):
+        for command in (stop, export, save, dump_m1, dump_m3):
             self.run_command(command, "m3")
         differences = self.run_command(diff, status=1)
         self.assertEqual(
             [("<", "later"), (">", "counter"), (">", "newest")],
             sorted(re.findall(r'^([<>]) \{"key":"(\w+)"', differences, re.MULTILINE)),
         )
-        return revert
+        return last
+
+    def disarm_and_revert(self, commands):
+        """Run the commands in the manual's order, and confirm the plan of ``revert``."""
+        for command in commands:
+            self.run_command(f"{command} --yes" if " revert " in command else command)
 
     def test_majority_is_kept_and_gets_the_keys_of_a_member_that_was_hours_ahead(self):
         self.roll_back_the_majority(lost_revisions=20_000)
-        revert = self.save_and_compare_both_sides()
+        last_commands = self.save_and_compare_both_sides()
         self.replace("m3")
         self.wait_for_voters()
         wait_until(lambda: "divergence" not in self.warnings(), "the end of the warning")
-        self.run_command(f"{revert} --yes")
+        self.disarm_and_revert(last_commands)
         self.assertEqual({"oldest", "newest", "later"}, self.keys("m3"))
         if self.is_auto:
             self.keep_the_history_of_the_majority()
@@ -165,11 +176,21 @@ class RolledBackDisks(Operator):
     @if_long
     def test_member_that_differs_is_kept(self):
         self.roll_back_the_majority(lost_revisions=PUTS_IN_FLIGHT)
-        self.save_and_compare_both_sides()
+        last_commands = self.save_and_compare_both_sides()
         self.stop_all()
         self.rebuild_from("m3")
         self.assertEqual({"oldest", "newest"}, self.keys("m1"))
         self.assertNotIn("divergence", self.warnings())
+        self.disarm_and_revert(command.replace("m3.jsonl", "m1.jsonl") for command in last_commands)
+        self.assertEqual({"oldest", "newest", "later"}, self.keys("m1"))
+        wait_for_log(self.members["m3"], "saved backup snapshot")
+        list_backups, *_ = commands_of("Restoring disk snapshots")
+        listing = self.run_command(list_backups)
+        self.assertGreater(int(re.findall(r" current \|.*Z \| +(\d+) \|", listing)[0]), BUMP)
+        self.assertNotIn("backup keep", listing)
+        self.assertIn(
+            "already `current` needs none", section(DOCS / "emergencies.md", "The members disagree")
+        )
 
 
 class StaticTests(RolledBackDisks, ClusterCase):

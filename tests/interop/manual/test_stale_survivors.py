@@ -81,7 +81,8 @@ class StaleSurvivor(Operator):
         return uploaded, received
 
     def backup_revision(self):
-        rows = parse_table(self.run_command(quoted("backup list")))
+        ranges, _, _histories = self.run_command(quoted("backup list")).partition("\n\n")
+        rows = parse_table(ranges)
         return max(int(row[quoted("REVISION")]) for row in rows if row.get("RECOMMENDED"))
 
     def survivor_status(self):
@@ -108,6 +109,28 @@ class StaleSurvivorTests(StaleSurvivor, ClusterCase):
         self.assertNotIn("WAL", output)
         self.assertEqual((received, uploaded), (revision, self.backup_revision()))
         self.assertGreater(uploaded, received)
+
+    def test_backup_with_a_rival_history_is_recommended_once_it_is_chosen(self):
+        self.write_and_back_up("m1")
+        for name in (SURVIVOR, *OTHERS):
+            self.members.kill(name)
+            shutil.rmtree(self.members[name].data)
+        self.members.start()
+        for server in self.members.servers.values():
+            wait_for_log(server, "saved backup snapshot")
+        received = self.write(SURVIVOR)
+        self.members.stop(SURVIVOR)
+        uploaded = self.write("m1")
+        keep_pattern = rf"reaches revision {uploaded} at .*\n +(.* backup keep .*)"
+        wait_until(lambda: re.search(keep_pattern, self.run_command(quoted("backup list"))), "the upload")
+        self.lose_the_others()
+        listing = self.run_command(quoted("backup list"))
+        self.assertNotIn(" yes |", listing)
+        self.assertIn("If no row is marked", section(DOCS / "emergencies.md", HEADING))
+        [keep] = re.findall(keep_pattern, listing)
+        self.run_command(keep)
+        self.assertEqual(uploaded, self.backup_revision())
+        self.assert_recovery_reaches(received)  # The choice does not make the survivor wait.
 
     def test_stopped_survivor_is_newer_if_uploads_failed(self):
         uploaded, received = self.fail_while_uploads_fail(self.members.stop)
