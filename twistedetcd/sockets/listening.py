@@ -23,6 +23,9 @@ from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.util.log_events import log_event, routine
 from twistedetcd.util.logger import Logger
 
+LISTEN_BACKLOG = 1024
+"""Length of a client port's accept queue.  Twisted's default of 50 delays clients that connect together."""
+
 UNIX_SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""
 
