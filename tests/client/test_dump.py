@@ -98,6 +98,24 @@ class DumpTests(InspectionCase):
             self.assertIn("line 3 ", str(error))
         self.assertRaises(DumpError, parse_dump, b"\n".join([header, end, record]))
 
+    def test_header_error_tells_a_malformed_version_from_an_unknown_one(self):
+        header, end = self.dump(*prefix("a")).splitlines()
+        for field, message in (
+            (b'"version":"1",', '"version" must be a number, without quotes'),
+            (b'"version":null,', '"version" must be a number'),
+            (b"", '"version" is missing'),
+            (b'"version":2,', "the dump has version 2, but this release reads only version 1"),
+        ):
+            edited = header.replace(b'"version":1,', field)
+            error = self.assertRaises(DumpError, parse_dump, b"\n".join([edited, end]))
+            self.assertIn(message, str(error))
+
+    def test_header_error_names_the_quotes_around_a_revision(self):
+        header, end = self.dump(*prefix("a")).splitlines()
+        edited = json.dumps(json.loads(header) | {"revision": "1"}).encode()
+        error = self.assertRaises(DumpError, parse_dump, b"\n".join([edited, end]))
+        self.assertIn('"revision" must be a positive number, without quotes', str(error))
+
     def test_dump_of_a_narrower_range_is_refused(self):
         for dumped, reverted in ((("a",), prefix("a")), (prefix("ab"), prefix("a")), (prefix("a"), ALL_KEYS)):
             self.assertRaises(DumpError, self.plan, parse_dump(self.dump(*dumped)), reverted)
