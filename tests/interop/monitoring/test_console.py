@@ -659,6 +659,142 @@ class InteractionTests(SingleMemberCase):
         self.assertEqual(expected, self.values("/p/"))
 
 
+class UndoAllTests(SingleMemberCase):
+    """The way back from a plan that needs several transactions."""
+
+    def fill(self, under, total):
+        """Create keys with distinct values, and return them."""
+        puts = [put(f"{under}{n:04}", str(n)) for n in range(total)]
+        for at in range(0, total, 128):
+            self.transact(*puts[at : at + 128])
+        return self.values(under)
+
+    def delete_prefix(self, under, total):
+        self.visit(f"keys?prefix={under}")
+        self.click("Delete prefix")
+        self.click(f"Delete {total:,} keys")
+
+    def undo_all(self, total):
+        self.click("Undo all")
+        self.click(f"Revert {total:,} keys")
+        expect(self.dialog).to_contain_text(f"Reverted {total:,} keys")
+        self.click("Close")
+        expect(self.dialog).to_have_count(0)
+
+    def delete_until_third_transaction_fails(self, under, fail):
+        """Delete 300 keys, and pass the route of the third transaction to ``fail``."""
+        transactions = []
+
+        def intercept(route):
+            transactions.append(route)
+            if len(transactions) == 3:
+                fail(route)
+            else:
+                route.continue_()
+
+        self.page.route("**/v3/kv/txn", intercept)
+        self.delete_prefix(under, 300)
+        self.expect_text("Stopped after")
+        self.page.unroute_all()
+
+    def test_undo_all_restores_every_key_of_a_deleted_prefix(self):
+        expected = self.fill("/a/", 130)
+        self.delete_prefix("/a/", 130)
+        self.expect_text("Deleted 130 keys")
+        self.screenshot("undo-all")
+        self.undo_all(130)
+        self.assertEqual(expected, self.values("/a/"))
+        self.assertEqual([], self.problems)
+
+    @if_long
+    def test_way_back_survives_failures_and_spares_the_writes_of_other_clients(self):
+        self.run_scenarios(
+            self.many_keys_after_a_compaction,
+            self.refused_transaction,
+            self.lost_response,
+            self.later_writes,
+            self.revert_of_a_prefix,
+            self.closed_dialog,
+        )
+
+    def many_keys_after_a_compaction(self):
+        expected = self.fill("/many/", 1300)
+        self.delete_prefix("/many/", 1300)
+        self.expect_text("Deleted 1,300 keys")
+        self.client.compact(self.client.put("/other", ""))
+        self.undo_all(1300)
+        self.assertEqual(expected, self.values("/many/"))
+
+    def refused_transaction(self):
+        expected = self.fill("/refused/", 300)
+        self.delete_until_third_transaction_fails(
+            "/refused/", lambda route: route.fulfill(status=503, json={"message": "etcdserver: no leader"})
+        )
+        self.assertEqual(44, len(self.values("/refused/")))
+        self.screenshot("undo-all-stopped")
+        self.undo_all(256)
+        self.assertEqual(expected, self.values("/refused/"))
+
+    def lost_response(self):
+        def apply_and_abort(route):
+            route.fetch()
+            route.abort()
+
+        expected = self.fill("/lost/", 300)
+        self.delete_until_third_transaction_fails("/lost/", apply_and_abort)
+        self.assertEqual({}, self.values("/lost/"))
+        self.undo_all(300)
+        self.assertEqual(expected, self.values("/lost/"))
+
+    def later_writes(self):
+        """Keys that another client has written since stay as they are, and Cancel keeps the offer."""
+        expected = self.fill("/later/", 130)
+        self.delete_prefix("/later/", 130)
+        self.click("Undo all")
+        self.expect_text("130 to restore")
+        self.click("Cancel")
+        self.transact(put("/later/0000", "new"), put("/later/0001", "new"), put("/later/extra", "new"))
+        self.client.delete("/later/0001")
+        self.undo_all(128)
+        del expected[b"/later/0001"]
+        self.assertEqual(expected | {b"/later/0000": b"new", b"/later/extra": b"new"}, self.values("/later/"))
+
+    def revert_of_a_prefix(self):
+        """A revert can be undone too, except for a key that was written between its transactions."""
+
+        def write_before_second_transaction(route):
+            if self.client.get("/revert/0000") is None:
+                self.client.put("/revert/0000", "new")
+            route.continue_()
+
+        revision = self.transact(put("/revert/changed", "old"), put("/revert/deleted", "old"))
+        self.transact(put("/revert/changed", "current"), delete("/revert/deleted"))
+        expected = self.fill("/revert/", 130)
+        self.visit(f"keys?prefix=/revert/&rev={revision}")
+        self.click("Revert prefix")
+        self.page.route("**/v3/kv/txn", write_before_second_transaction)
+        self.click("Revert 132 keys")
+        self.expect_text("Reverted 132 keys")
+        self.page.unroute_all()
+        self.undo_all(131)
+        self.assertEqual(expected | {b"/revert/0000": b"new"}, self.values("/revert/"))
+
+    def closed_dialog(self):
+        """The revision that the outcome names brings all keys back, by the steps of the manual."""
+        expected = self.fill("/closed/", 130)
+        revision = self.client.put("/other", "")
+        self.delete_prefix("/closed/", 130)
+        self.expect_text(f"revert to revision {revision} later")
+        self.click("Close")
+        slider = self.page.get_by_role("slider")
+        expect(slider).to_have_attribute("max", str(revision + 2))
+        slider.fill(str(revision))
+        self.click("Revert prefix")
+        self.click("Revert 130 keys")
+        self.expect_text("Reverted 130 keys")
+        self.assertEqual(expected, self.values("/closed/"))
+
+
 class OpenedKeyTests(SingleMemberCase):
     @if_long
     def test_opened_value_is_in_view_and_near_the_focus_and_a_pasted_key_is_found(self):

@@ -62,7 +62,7 @@ export async function* pages(request, signal) {
   }
 }
 
-/** Atomically replace each key's record `before` with `after`; either may be absent.  False on a conflict. */
+/** Atomically replace each key's record `before` with `after`; either may be absent.  Return the revision, or 0 on a conflict. */
 export async function compareAndSwap(writes) {
   const response = await call("kv/txn", {
     compare: writes.map(({ key, before }) => ({ key, target: "MOD", mod_revision: before?.mod_revision ?? 0 })),
@@ -70,5 +70,5 @@ export async function compareAndSwap(writes) {
       after ? { request_put: { key, value: after.value, lease: after.lease } } : { request_delete_range: { key } }),
   });
   state.overview.header.revision = response.header.revision;
-  return Boolean(response.succeeded);
+  return response.succeeded ? Number(response.header.revision) : 0;
 }

@@ -12,13 +12,16 @@ export const sizeOf = (key, record) => 2 * key.length + (record?.value?.length ?
  * Sort the keys that differ between `now` and `target`, both Maps of records by key, into lists of writes.
  *
  * Only `keys` are considered, if given.  A key is a conflict if it was modified after `unchangedSince` or is in
- * the Set `deletedSince`.  `leases` is the Set of the target's leases that still exist.
+ * the Set `deletedSince`.  The Map `unchangedSinceByKey` gives keys a revision of their own instead.
+ * `leases` is the Set of the target's leases that still exist.
  */
-export function makePlan({ target, now, leases, keys, unchangedSince = Infinity, deletedSince = new Set() }, includeLeased) {
+export function makePlan(states, includeLeased) {
+  const { target, now, leases, keys, unchangedSince = Infinity, unchangedSinceByKey = new Map(), deletedSince = new Set() } = states;
   const plan = { deletes: [], puts: [], leased: [], conflicts: [], expired: [] };
   function listFor({ key, before, after }) {
     if (before?.lease && !includeLeased) return plan.leased;
-    if (before ? Number(before.mod_revision) > unchangedSince : deletedSince.has(key)) return plan.conflicts;
+    const since = unchangedSinceByKey.get(key) ?? unchangedSince;
+    if (before ? Number(before.mod_revision) > since : deletedSince.has(key)) return plan.conflicts;
     if (after?.lease && !leases.has(after.lease)) return plan.expired;
     return after ? plan.puts : plan.deletes;
   }
@@ -46,15 +49,21 @@ export function inBatches({ deletes, puts }) {
   return batches;
 }
 
-/** Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated in `result`. */
+/**
+ * Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated in `result`.
+ *
+ * `result.written` gets each applied write with its `revision`, and `result.unconfirmed` the writes whose response was lost.
+ */
 export async function writeBatch(batch, result) {
   let skipped = result.conflicts, reason;
   try {
-    if (await compareAndSwap(batch)) {
-      result.written += batch.length;
+    const revision = await compareAndSwap(batch);
+    if (revision) {
+      result.written.push(...batch.map((write) => ({ ...write, revision })));
       return;
     }
   } catch (error) {
+    if (error.isTransient) result.unconfirmed = batch;
     if (/lease not found/.test(error.message)) skipped = result.expired;
     else if (error.status === 413 || CAUSED_BY_ONE_KEY.test(error.message)) [skipped, reason] = [result.failed, error.message];
     else throw error;

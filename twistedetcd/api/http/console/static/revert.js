@@ -5,7 +5,7 @@ import { diff } from "./diff.js";
 import { unwrittenKeysDownload } from "./dump.js";
 import { count, fromBase64, hexID, label, number, time } from "./format.js";
 import { inBatches, makePlan, writeBatch } from "./plan.js";
-import { readDeletion, readRevert, readUndo } from "./states.js";
+import { readDeletion, readRevert, readUndo, readUndoOfPlan } from "./states.js";
 import { badge, bar, button, checkbox, dialog, empty, fill, form, h, notice, scrollable } from "./ui.js";
 
 const DIFFS_MAX = 50, NAMES_MAX = 5;
@@ -58,17 +58,18 @@ async function describeTarget(revision, signal) {
   return `Target: revision ${revision}, ${time(Number(ms))}.`;
 }
 
-/** Preview the plan for the states that read(signal) returns, and run it when confirmed. */
-function planDialog({ title, verb, done, revision, read }) {
+/** Preview the plan for the states that read(signal) returns.  When it is confirmed, call onConfirm() and run it. */
+function planDialog({ title, verb, done, revision, read, onConfirm }) {
   dialog(title, ({ close, signal, keepOpenWhile }) => {
     const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
-    function finish(...content) {
-      fill(body, form(content, h("button", "Close"), close));
+    function finish(content, action) {
+      fill(body, form(content, [h("button", "Close"), action], close));
       body.querySelector("button").focus();
     }
 
     async function execute(plan) {
-      const result = { ...plan, written: 0, failed: [] }, batches = inBatches(plan), progress = h("");
+      onConfirm?.();
+      const result = { ...plan, written: [], unconfirmed: [], failed: [] }, batches = inBatches(plan), progress = h("");
       const stopped = new AbortController(), stop = button("Stop", () => stopped.abort(new Error("You stopped it.")));
       keepOpenWhile(() => true);
       fill(body, h(".stack", progress, h(".actions", stop)));
@@ -82,10 +83,10 @@ function planDialog({ title, verb, done, revision, read }) {
         }
         const isClean = !skipped(result).some(Boolean);
         keepOpenWhile(() => !isClean);
-        outcome = notice(isClean ? "good" : "warn", `${done} ${count(result.written, "key")}.`);
+        outcome = notice(isClean ? "good" : "warn", `${done} ${count(result.written.length, "key")}.`);
       } catch (error) {
         // A transaction whose response was lost may have been applied.
-        const extent = `${error.isTransient ? "at least " : ""}${count(result.written, "key")}`;
+        const extent = `${error.isTransient ? "at least " : ""}${count(result.written.length, "key")}`;
         const spared = new Set([...result.conflicts, ...result.expired].map(({ key }) => key));
         const rest = batches.slice(finished).flat().filter(({ key }) => !spared.has(key)), puts = rest.filter(({ after }) => after);
         outcome = [
@@ -96,7 +97,11 @@ function planDialog({ title, verb, done, revision, read }) {
           keysNotice("warn", rest.filter(({ after }) => !after), "not deleted."),
         ];
       }
-      finish(outcome, skipped(result));
+      // A rejected batch is halved, so even a single batch can become several revisions.
+      const first = result.written[0]?.revision, isSplit = first && (batches.length > 1 || result.written.at(-1).revision > first);
+      const undoHint = isSplit && h("p", "Undo in the history reverses only one transaction. ",
+        `To reverse all of them, use Undo all now, or revert to revision ${first - 1} later.`);
+      finish([outcome, skipped(result), undoHint], isSplit && button("Undo all…", () => undoAllDialog(title, result, close)));
     }
 
     function offer(states, target, includeLeased) {
@@ -129,6 +134,12 @@ export const revertDialog = (key, isPrefix, revision) => planDialog({
 
 export const undoDialog = (revision) => planDialog({
   title: `Undo revision ${revision}`, verb: "Revert", done: "Reverted", revision: revision - 1, read: (signal) => readUndo(revision, signal),
+});
+
+/** The dialog of the outcome stays open behind this one, so that its offer survives Cancel and a failed read. */
+const undoAllDialog = (title, result, closeOutcome) => planDialog({
+  title: `Undo “${title}”`, verb: "Revert", done: "Reverted", revision: result.written[0].revision - 1,
+  read: (signal) => readUndoOfPlan(result, signal), onConfirm: closeOutcome,
 });
 
 export const deletePrefixDialog = (prefix) => planDialog({

@@ -113,3 +113,20 @@ export async function readUndo(revision, signal) {
   const [leases, isComplete] = await Promise.all([existingLeases(target, signal), canReadAllKeys(signal)]);
   return { target, now, leases, keys, unchangedSince: revision, deletedSince, isPartial: !isComplete };
 }
+
+/**
+ * Read the keys that a plan has written, given the result of writeBatch().
+ *
+ * The target is the records that the plan replaced, so it needs no history and leaves other clients' writes alone.
+ */
+export async function readUndoOfPlan({ written, unconfirmed }, signal) {
+  const writes = [...written, ...unconfirmed], keys = writes.map(({ key }) => key);
+  const target = new Map(writes.filter(({ before }) => before).map(({ key, before }) => [key, before]));
+  // An unconfirmed write has no revision, so any record but the one that it was to replace is a conflict.
+  const unchangedSinceByKey = new Map(writes.map(({ key, before, revision }) => [key, revision ?? int(before?.mod_revision)]));
+  const now = await readKeys(keys, 0, signal), missing = written.filter(({ key }) => !now.has(key));
+  const put = missing.filter(({ after }) => after).map(({ key }) => key);
+  const deleted = missing.filter(({ after }) => !after).map(({ key }) => key);
+  const deletedSince = new Set([...put, ...(await deletedAgain(deleted, "", written.at(-1).revision, signal))]);
+  return { target, now, leases: await existingLeases(target, signal), keys, unchangedSinceByKey, deletedSince };
+}
