@@ -86,7 +86,7 @@ class DirectoryLock:
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            self._has_created_directory = False  # Even a new directory is now the holder's.
+            self.keep_directory()  # Even a new directory is now the holder's.
             self.close()
             raise DirectoryInUseError(
                 f"{self._path} is in use by another member or a command; stop that first"
@@ -94,6 +94,10 @@ class DirectoryLock:
         except OSError as error:  # File systems do not agree on an error number for "not supported".
             raise DirectoryNotLockableError(f"cannot lock {self._path}: {error.strerror}") from error
         self._locking_pid = os.getpid()
+
+    def keep_directory(self) -> None:
+        """Keep `close` from removing a directory that has been used, even if the operator empties it."""
+        self._has_created_directory = False
 
     def close(self) -> None:
         """Unlock the directory, if it is locked."""
