@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from glob import glob
 from pathlib import Path
 from threading import Event
 from unittest import SkipTest
@@ -124,6 +125,13 @@ class WebServer:
 
     def started_worker_count(self):
         return self.log.read_text().count(self.worker_started_text)
+
+    def has_deleted_store_open(self):
+        for descriptor in glob("/proc/[0-9]*/fd/*"):
+            with contextlib.suppress(OSError):  # It was closed meanwhile, or belongs to another user.
+                if os.readlink(descriptor) == f"{self.home.resolve()}/app.etcd/member/snap/db (deleted)":
+                    return True
+        return False
 
     def connect(self):
         return self.case.enterContext(sync.connect(self.endpoint))
@@ -325,6 +333,16 @@ class GunicornTests(SupervisorRules, SynchronousTestCase):
         server.process.terminate()
         self.assertEqual(0, server.exit_status())
         self.assertEqual([], server.stored_keys("held"))
+
+    @if_long
+    def test_reload_frees_the_store_that_a_defragmentation_has_replaced(self):
+        if sys.platform != "linux":
+            raise SkipTest("needs Linux's /proc")
+        server = self.serving()
+        server.connect().defragment()
+        self.assertTrue(server.has_deleted_store_open())
+        server.process.send_signal(signal.SIGHUP)
+        server.wait_for(lambda: not server.has_deleted_store_open(), "the old store's release")
 
     @if_long
     def test_daemon_runs_the_member(self):
