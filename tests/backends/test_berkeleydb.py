@@ -8,6 +8,7 @@ import sys
 from random import Random
 from threading import Thread
 from unittest import mock
+from unittest.mock import Mock, call
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -164,7 +165,17 @@ class FilesTests(SynchronousTestCase):
         backend.close()
         self.assertEqual([], [name for name in os.listdir(self.home) if name.startswith("__db")])
 
-    @extended
+    def test_store_that_failed_writes_while_closing_only_after_expect_deletion(self) -> None:
+        for expects_deletion in (False, True):
+            backend = BerkeleyDBBackend(self.directory)
+            backend._stop_all_io(berkeleydb.db.DBError(5, "the disk has failed"))
+            backend.environment = environment = Mock(wraps=backend.environment)
+            if expects_deletion:
+                backend.expect_deletion()
+            backend.close()
+            resumes_io = call(berkeleydb.db.DB_PANIC_ENVIRONMENT, 0) in environment.set_flags.mock_calls
+            self.assertEqual(expects_deletion, resumes_io)
+
     @extended
     def test_copy_that_is_discarded_after_a_failed_write_frees_its_cache(self) -> None:
         if sys.platform != "linux":

@@ -266,6 +266,19 @@ class RotationTests(WALTestCase):
         self.assertFalse(self.locked("wal/1.tmp"))
         self.assertEqual([1, 2], [log_entry.index for log_entry in self.read().entries])
 
+    def test_stop_preallocating_keeps_a_waiting_worker_from_filling_the_next_segment(self) -> None:
+        jobs: list[Callable[[], Any]] = []
+        options = LogOptions(run_in_worker=lambda job: jobs.append(job) or Deferred(), segment_bytes=4096)
+        wal = self.create(options)
+        self.save(wal, entry(1))
+        [preallocate] = jobs
+        wal.stop_preallocating()
+        self.steps.clear()
+        preallocate()
+        self.assertNotIn("write", [operation for operation, _ in self.steps])
+        wal.close()
+        self.assertEqual([entry(1)], self.read().entries)
+
     def test_close_fails_a_save_that_waits_for_preallocation(self) -> None:
         """The entries that it has written are kept."""
         wal = self.create(LogOptions(run_in_worker=lambda job: Deferred(), segment_bytes=4096))

@@ -69,6 +69,11 @@ def resolve_backend_name(name: str) -> str:
     return name
 
 
+def is_durable(backend_factory: object) -> bool:
+    """Return the optional attribute ``durable`` of an `IBackendFactory`, which is true by default."""
+    return bool(getattr(backend_factory, "durable", True))
+
+
 def select_plugin(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:
     """
     Look up the plugin that a flag selects, and parse its options.

@@ -10,6 +10,7 @@ from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.plugin_features import MappedBackend, has_feature
 from twistedetcd.server.integrity.alarms import AlarmController, NoSpaceConditions
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revisions.autocompaction import AutoCompaction, CompactionRetention
@@ -168,7 +169,8 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
             quota=reported_bytes,
         )
         bytes_max = None
-    capacity = getattr(disk.backend.target, "reduced_map_bytes", None)
+    backend = disk.backend.target
+    capacity = backend.reduced_map_bytes if has_feature(backend, MappedBackend) else None
     if capacity is not None and (bytes_max or capacity) > capacity * 3 // 4:
         # A full memory map stops the member, and even deleting and compacting need free pages.
         reported_bytes = bytes_max = capacity * 3 // 4

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred
 
 from twistedetcd.config import Config
-from twistedetcd.config.plugins import select_plugin
+from twistedetcd.config.plugins import is_durable, select_plugin
 from twistedetcd.errors import MemberError
 from twistedetcd.failures import is_system_error
 from twistedetcd.files.data_directory import DataDirectory
@@ -46,7 +46,7 @@ def describe_plugin_limits(config: Config) -> Iterator[str]:
     """Yield a warning for each automatic action that a selected plugin rules out."""
     if config.restore_if_empty:
         backend, _ = select_plugin("--backend", config.backend)
-        if not getattr(backend, "durable", True):
+        if not is_durable(backend):
             yield (
                 f"--restore-if-empty cannot restore a backup into the backend {backend.name}, which is not "
                 "durable: after a total loss, start with a durable --backend such as lmdb"

@@ -26,6 +26,7 @@ from twistedetcd.interfaces import (
     Recovered,
     RunInThread,
 )
+from twistedetcd.plugin_features import PreallocatingWAL
 from twistedetcd.raft.types import ConfState, Entry, HardState
 from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX, LatencyTracker
 from twistedetcd.util.log_events import log_event, seconds
@@ -54,7 +55,7 @@ _WriteTiming = tuple[int, float, float, float]
 
 
 @implementer(IBoundedWAL, ILogObservatory, ISegmentedWAL)
-class SegmentedWAL:
+class SegmentedWAL(PreallocatingWAL):
     """
     A write-ahead log in etcd's format.  Construct it with `create` or `open`, which block.
 
@@ -252,7 +253,6 @@ class SegmentedWAL:
         return count
 
     def stop_preallocating(self) -> None:
-        """Interrupt the preparation of the next segment.  Only `close` may follow."""
         self._segment_preallocator.close()
 
     def close(self) -> None:

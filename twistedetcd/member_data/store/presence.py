@@ -8,7 +8,7 @@ from twistedetcd.backends.berkeleydb import BERKELEYDB_FILE_NAME
 from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, has_lmdb_magic, is_lmdb_file
 from twistedetcd.backends.locking import LOCK_FILE
-from twistedetcd.config.plugins import installed_plugins, select_plugin
+from twistedetcd.config.plugins import installed_plugins, is_durable, select_plugin
 from twistedetcd.errors import BackendError, DataMissingError, MemberError
 from twistedetcd.files import paths
 from twistedetcd.files.local import LocalFiles
@@ -39,9 +39,7 @@ def is_store_absent(spec: str, directory: StoreDirectory) -> bool:
         location = StoreLocation(factory.name)
     elif location.subdirectory and not is_absent(directory, StoreLocation("lmdb")):
         return False  # The first release's store may take precedence.
-    return (
-        getattr(factory, "durable", True) and location.name == factory.name and is_absent(directory, location)
-    )
+    return is_durable(factory) and location.name == factory.name and is_absent(directory, location)
 
 
 def absent_store_error(directory: StoreDirectory) -> MemberError:
@@ -49,11 +47,7 @@ def absent_store_error(directory: StoreDirectory) -> MemberError:
     for subdirectory in ("", *directory.subdirectories()):
         for name, factory in installed_plugins(IBackendFactory).items():
             location = StoreLocation(name, subdirectory)
-            if (
-                _data_file_names(name)
-                and getattr(factory, "durable", True)
-                and not is_absent(directory, location)
-            ):
+            if _data_file_names(name) and is_durable(factory) and not is_absent(directory, location):
                 return MemberError(
                     f"the active store in {directory.path} is missing, but {directory.child(subdirectory)} "
                     f"has one of the backend {name}; check --backend and {directory.backend_marker_path}"

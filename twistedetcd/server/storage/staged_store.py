@@ -7,8 +7,8 @@ from typing import Protocol
 
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, RunInThread
+from twistedetcd.plugin_features import close_for_deletion
 from twistedetcd.record_checksum import RecordChecksum
-from twistedetcd.util.discarding import close_for_deletion
 from twistedetcd.util.logger import Logger
 
 
