@@ -48,7 +48,8 @@ async def watch(reactor: Any, name: str, *endpoints: str) -> None:
 
 async def main(reactor: Any, doing: str, *words: str) -> None:
     """Run the ``serve`` or ``watch`` subcommand."""
-    await {"serve": serve, "watch": watch}[doing](reactor, *words)
+    subcommands: dict[str, Any] = {"serve": serve, "watch": watch}
+    await subcommands[doing](reactor, *words)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +11,7 @@ from textwrap import indent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.manual import programs
-from tests.tiers import if_long
+from tests.tiers import extended, if_long
 
 ROOT = Path(__file__).parents[2]
 MISSPELT = """\
@@ -38,6 +39,40 @@ class WithSetUp{number}(ServerMixin, {base}):
 """
     for number, base in enumerate(("unittest.TestCase", "trial.SynchronousTestCase", "trial.TestCase"))
 )
+ATOMICALLY = """\
+from typing import assert_type
+from twistedetcd import EtcdClient, aio
+from twistedetcd.client.stm import Transaction
+from twistedetcd.interfaces import IEtcdClient
+
+async def count(transaction: Transaction) -> int: return 1
+async def count_in_asyncio(transaction: aio.Transaction) -> int: return 1
+
+async def visit(client: EtcdClient, contract: IEtcdClient, asyncio_client: aio.Client) -> None:
+    assert_type(await client.atomically(count), int)
+    assert_type(await contract.atomically(count), int)
+    assert_type(await asyncio_client.atomically(count_in_asyncio), int)
+    assert_type(await client.atomically(lambda _: str()), str)
+    assert_type(await contract.atomically(lambda _: str()), str)
+    assert_type(await asyncio_client.atomically(lambda _: str()), str)
+"""
+
+
+class ExampleFileTests(SynchronousTestCase):
+    @extended
+    def test_mypy_accepts_the_example_files_with_the_installed_package(self):
+        """It runs with the zope plugin, without which Twisted's own resources fail the check."""
+        home = Path(self.mktemp()).absolute()
+        left_out = shutil.ignore_patterns("tests", "__pycache__")
+        shutil.copytree(
+            ROOT / "examples/parts/twistedetcd_parts", home / "twistedetcd_parts", ignore=left_out
+        )
+        for example in (ROOT / "examples").glob("*.py"):
+            shutil.copy(example, home)
+        (home / "atomically.py").write_text(ATOMICALLY)
+        (home / "mypy.ini").write_text("[mypy]\nplugins = mypy_zope:plugin\ncheck_untyped_defs = True\n")
+        ran = subprocess.run([sys.executable, "-m", "mypy", "."], cwd=home, capture_output=True, text=True)
+        self.assertEqual(0, ran.returncode, ran.stdout + ran.stderr)
 
 
 class TypeTests(SynchronousTestCase):

@@ -11,9 +11,9 @@ from typing import TypedDict
 class Options(TypedDict, total=False):
     """The names and types of the options, for type checkers.  ``docs/flags.md`` describes them."""
 
-    address: str
+    address: str | None
     """This member's peer address, as ``HOST:PORT``; it needs ``peers``.  Neither is a flag."""
-    peers: str | Iterable[str]
+    peers: str | Iterable[str] | None
     """The peer addresses of the seeds of a self-managing cluster, the same on every member."""
     name: str
     data_dir: str | PathLike[str]
