@@ -61,7 +61,8 @@ def describe_plugin_limits(config: Config) -> Iterator[str]:
         if transport.name not in _BUILT_IN_TRANSPORTS and not IPeerNetworkFactory.providedBy(transport):
             yield (
                 f"the peer transport {transport.name} does not provide IPeerNetworkFactory: unless it "
-                "listens on the peer URLs over TCP, a member that loses its data cannot rejoin"
+                "serves HTTP on the peer URLs over TCP, as IHTTPCarrier describes, a member that loses its "
+                "data cannot rejoin"
             )
 
 
