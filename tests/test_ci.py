@@ -41,7 +41,8 @@ class CIScriptTests(SynchronousTestCase):
         return result.returncode, result.stdout.decode().splitlines()
 
     def test_each_allowed_skip_is_one_that_a_test_can_report(self):
-        sources = "".join(path.read_text() for path in ROOT.glob("tests/*/**/*.py"))
+        paths = (*ROOT.glob("tests/*/**/*.py"), *ROOT.glob("twistedetcd/testing/*.py"))
+        sources = "".join(path.read_text() for path in paths)
         lines = (ROOT / ".ci" / "allowed-skips").read_text().splitlines()
         starts = [line.partition("*")[0] for line in lines if not line.startswith("#")]
         self.assertEqual([], [start for start in starts if start not in sources])

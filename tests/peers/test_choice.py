@@ -62,7 +62,9 @@ class ChoiceTests(SynchronousTestCase):
 
     def test_unknown_transport_or_option_error_lists_the_available_ones(self) -> None:
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=pigeon"), None)
-        self.assertIn("unknown peer transport 'pigeon'; available: auto, none, rafthttp, tcp", str(error))
+        self.assertRegex(
+            str(error), "unknown peer transport 'pigeon'; available: auto, .*none, rafthttp, tcp"
+        )
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=none:a=1"), None)
         self.assertEqual("--peer-transport=none has no option 'a'; available: none", str(error))
 

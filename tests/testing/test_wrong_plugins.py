@@ -40,8 +40,9 @@ class QuickSuiteTests(WrongPluginCase):
         ):
             self.assert_fails(BackendKit, rule, message, factory=select_plugin("--backend", name)[0])
 
-    def test_wal_suite_fails_a_wal_that_keeps_replaced_entries(self):
-        self.assert_fails(WALKit, "lower_index_replaces", factory=select_plugin("--wal", "keeps-suffix")[0])
+    def test_wal_suite_fails_a_wal_that_keeps_replaced_entries_and_names_the_rule(self):
+        factory, _ = select_plugin("--wal", "keeps-suffix")
+        self.assert_fails(WALKit, "lower_index_replaces", r"(?s)FailTest.*\nRule: \w", factory=factory)
 
     @extended
     def test_transport_suite_fails_wrong_transports(self):
@@ -68,6 +69,22 @@ class RealMemberTests(WrongPluginCase):
     def assert_step_fails(self, step, cause="", **attributes):
         message = f"step '{step}' failed: .*{cause}"
         self.assert_fails(PluginKit, "members_agree_and_lose_nothing", message, **attributes)
+
+    def run_suite(self, rule, **attributes):
+        """Run a test that must not fail, and return its reason to skip, if any."""
+        result = unittest.TestResult()
+        type("Suite", (PluginKit, SynchronousTestCase), attributes)(f"test_{rule}").run(result)
+        self.assertEqual([], result.errors + result.failures)
+        return "".join(reason for _, reason in result.skipped)
+
+    def test_transport_without_optional_interfaces_passes_but_skips_the_new_member(self):
+        self.assertEqual("", self.run_suite("members_agree_and_lose_nothing", peer_transport="plain"))
+        reason = self.run_suite("member_joins_and_leaves", peer_transport="plain")
+        self.assertRegex(reason, "no member can join.*IHTTPCarrier.*'add a member' failed: m4 exited")
+
+    def test_transport_that_does_not_report_a_removal_skips_the_removal(self):
+        reason = self.run_suite("member_joins_and_leaves", peer_transport="silent-removal", wait_seconds=30)
+        self.assertRegex(reason, "'remove a member' failed: waited .* m4 to exit")
 
     def test_wal_that_commits_only_on_close_fails_the_kill(self):
         self.assert_step_fails("kill", wal="commit-on-close")

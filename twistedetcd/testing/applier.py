@@ -49,6 +49,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Entry
 from twistedetcd.testing.binary import BINARY
+from twistedetcd.testing.rules import names_rules
 from twistedetcd.util.work import run_to_completion
 
 if TYPE_CHECKING:
@@ -174,6 +175,7 @@ def _append_binary(message: Message, name: str) -> bool:
     return is_changed
 
 
+@names_rules
 class ApplierKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IApplier` implementation.
@@ -286,7 +288,7 @@ class ApplierKit(_TestCaseBase):
         if not hasattr(self.factory, "link"):
             raise SkipTest("set the attribute factory to check changes_results")
         if self.factory.changes_results:
-            return
+            raise SkipTest("an applier that declares changes_results may reject or change any request")
         for request in (*self.requests(), *(variant for _, variant in _binary_variants(self.requests()))):
             _, seen = self._apply_all([request])
             self.assertTrue(

@@ -72,8 +72,11 @@ class MemoryNetwork:
     def mend(self, one: int, other: int) -> None:
         self._partitioned_member_pairs.discard(frozenset((one, other)))
 
+    def is_cut(self, one: int, other: int) -> bool:
+        return frozenset((one, other)) in self._partitioned_member_pairs
+
     def is_partitioned(self, end: MemoryTransport) -> bool:
-        return frozenset((end.member, end.remote_member)) in self._partitioned_member_pairs
+        return self.is_cut(end.member, end.remote_member)
 
     def stall(self, member: int) -> None:
         self._stalled_members.add(member)
@@ -86,8 +89,15 @@ class MemoryNetwork:
     def is_stalled(self, member: int) -> bool:
         return member in self._stalled_members
 
+    def pair(self, member: int, to: int) -> tuple[MemoryTransport, MemoryTransport]:
+        """Return both ends of a new connection, without protocols.  The first end is ``member``'s."""
+        one, other = MemoryTransport(self, member, to), MemoryTransport(self, to, member)
+        one.remote_transport, other.remote_transport = other, one
+        self.ends += [one, other]
+        return one, other
+
     def connect(self, member: int, to: int, factory: Any) -> Deferred[IProtocol]:
-        if frozenset((member, to)) in self._partitioned_member_pairs:
+        if self.is_cut(member, to):
             pending: Deferred[IProtocol] = Deferred()
             self.clock.callLater(DIAL_TIMEOUT_SECONDS, _time_out_dial, pending)
             return pending
@@ -96,9 +106,7 @@ class MemoryNetwork:
             return fail(ConnectionRefusedError())
         accepted = listener.buildProtocol(Address(f"{member:x}"))
         ours = factory.buildProtocol(Address(f"{to:x}"))
-        one, other = MemoryTransport(self, member, to), MemoryTransport(self, to, member)
-        one.remote_transport, other.remote_transport = other, one
-        self.ends += [one, other]
+        one, other = self.pair(member, to)
         one.protocol, other.protocol = ours, accepted
         if accepted is None:
             self.clock.callLater(0, one.lost, ConnectionDone())

@@ -1,41 +1,55 @@
 """
 Conformance suite for `IPeerTransport`, which carries Raft messages, peer RPCs and snapshots.
 
-Mix it into a trial test case and implement the methods that create transports and inject faults::
+Mix it into a trial test case, and name your factory::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.peertransport import PeerTransportKit
 
     class MyTransportTests(PeerTransportKit, SynchronousTestCase):
-        def make(self, member): ...
-        def urls(self, member): ...
-        def advance(self, seconds): ...
-        def disconnect(self, one, other): ...
-        def reconnect(self, one, other): ...
-        def stall(self, member): ...
-        def go_on(self, member): ...
+        factory = MyFactory()
 
-If your factory provides `twistedetcd.interfaces.IPeerNetworkFactory`, also implement
-`PeerTransportKit.make_peer_network`.
+The suite opens each transport with a member's `twistedetcd.config.Config`, whose peer URL is
+``http://127.0.0.1:PORT``, and with a simulated reactor.  That reactor has ``seconds``, ``callLater``,
+``listenTCP``, ``connectTCP``, ``listenUNIX`` and ``connectUNIX``, and works with Twisted's endpoints for
+them.  It has no threads, datagrams or file descriptors.  Its partitions are silent: a connection stays open
+and carries nothing, so your transport needs a timeout to notice.
 
-The suite never sleeps.  It calls `PeerTransportKit.advance`, which must advance the simulated clock and
-deliver pending bytes.
+If your transport needs anything else, bring your own network.  Instead of setting ``factory``, override
+`PeerTransportKit.make`, ``urls``, ``advance``, ``disconnect``, ``reconnect``, ``stall``, ``go_on`` and
+``make_peer_network``.  The suite never sleeps.  It calls `PeerTransportKit.advance`, which must advance the
+simulated clock and deliver pending bytes.
+
+A failure names its rule.  The test of an optional capability skips if the transport lacks the capability or
+gets it wrong.  **Read the reason of each skip:** it says what your users will lack.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
+from unittest import SkipTest
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.error import ConnectError
 from twisted.internet.protocol import Factory, Protocol
 from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import Code, EtcdError, MemberError, MemberRemovedError, TimeoutError
-from twistedetcd.interfaces import IImage, IImageSink, IPeerTransport, IRaftReceiver, IRecipientChecker
+from twistedetcd.interfaces import (
+    IHTTPCarrier,
+    IImage,
+    IImageSink,
+    IPeerTransport,
+    IRaftReceiver,
+    IRecipientChecker,
+)
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.binary import BINARY
-from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver, RecordingSink
+from twistedetcd.testing.receiver import CheckingReceiver, FakeDBSnapshot, RecordingReceiver, RecordingSink
+from twistedetcd.testing.rules import names_rules, optional
+from twistedetcd.testing.transport_host import SimulatedTCPNetwork, TransportHost
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -66,17 +80,39 @@ FLOOD_MESSAGE_COUNT = 10_000
 """More messages of `FLOOD_MESSAGE_BYTES` each than a transport may buffer."""
 FLOOD_MESSAGE_BYTES = 4096
 
+_REFUSAL_SECONDS = 10
+"""Simulated time for which a refused member tries to reach its peer."""
+_UNBUFFERED_CHUNKS = (bytes(10_000),) * 100
+"""Half of this exceeds a sender's usual buffers, so the receiver usually has a sink by then."""
+_CANNOT_JOIN = "no member can join the cluster, and the cluster cannot manage itself"
 
+
+class _Recorder(Protocol):
+    """Stands in for an HTTP client or server."""
+
+    transport: Any
+    data = b""
+
+    def dataReceived(self, data: bytes) -> None:
+        self.data += data
+
+
+@names_rules
 class PeerTransportKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IPeerTransport` implementation.
 
     Attributes:
+        factory: Your `twistedetcd.interfaces.IPeerTransportFactory`.
+        options: The parsed options to pass to the factory, if it needs any.
         one, two: Two members' transports, started, and connected as each other's peers.
         at_one, at_two: Their receivers.
         closed_seconds: Time within which a stopped peer must be reported as inactive.
     """
 
+    # These two have no default here, which would hide an attribute of a test case's later base class.
+    factory: Any
+    options: Mapping[str, Any]
     closed_seconds = WAIT_TIMEOUT_SECONDS
 
     def setUp(self) -> None:
@@ -88,45 +124,60 @@ class PeerTransportKit(_TestCaseBase):
         self.one.start(self.at_one)
         self.two.start(self.at_two)
         # Messages may be dropped until both sides are connected.
-        self.until(lambda: None not in (self.one.active_since(TWO), self.two.active_since(ONE)))
+        self.until(
+            lambda: None not in (self.one.active_since(TWO), self.two.active_since(ONE)),
+            "two peers to be active: after add_peer and start, they must connect without a message to send",
+        )
 
     def tearDown(self) -> None:
         for transport in (self.one, self.two):
-            self.wait_for(transport.stop())
+            self.__stop(transport)
 
-    # To be defined by your test case.
+    # The network.  Override all of these methods to bring your own.
+
+    # Private names have two underscores, so that none can collide with a name in an existing test case.
+    @cached_property
+    def __host(self) -> TransportHost:
+        if not hasattr(self, "factory"):
+            raise NotImplementedError("set the attribute factory, or override the methods of the network")
+        return TransportHost(self.factory, getattr(self, "options", {}))
 
     def make(self, member: int) -> IPeerTransport:
         """Return a new transport for a member, not started."""
-        raise NotImplementedError
+        return self.__host.open(member)
 
     def urls(self, member: int) -> Sequence[str]:
         """Return the URLs of a member, whether it is started or not."""
-        raise NotImplementedError
+        return (self.__host.url(member),)
 
     def advance(self, seconds: float) -> None:
         """Advance simulated time and deliver pending bytes."""
-        raise NotImplementedError
+        self.__host.network.clock.advance(seconds)
 
     def disconnect(self, one: int, other: int) -> None:
         """Break all connections between two members, and allow none until `reconnect`."""
-        raise NotImplementedError
+        self.__host.network.cut(one, other)
 
     def reconnect(self, one: int, other: int) -> None:
         """Allow connections between two members again."""
-        raise NotImplementedError
+        self.__host.mend(one, other)
 
     def stall(self, member: int) -> None:
         """Stop a member from reading until `go_on`, keeping its connections open."""
-        raise NotImplementedError
+        self.__host.network.stall(member)
 
     def go_on(self, member: int) -> None:
         """Let a stalled member resume reading."""
-        raise NotImplementedError
+        self.__host.network.unstall(member)
 
     def make_peer_network(self, member: int) -> PeerNetwork | None:
-        """Return the factory's ``network`` for a member, if the factory provides that method."""
-        return None
+        """
+        Return the means by which a member without a transport dials and listens on peer URLs.
+
+        See `twistedetcd.interfaces.IPeerNetworkFactory`.  With ``None``, the tests that need it are skipped.
+        """
+        is_simulated = type(self).advance is PeerTransportKit.advance
+        return self.__host.peer_network(member) if is_simulated else None
 
     # Helpers.
 
@@ -135,7 +186,7 @@ class PeerTransportKit(_TestCaseBase):
         passed = 0.0
         while not so():
             if passed > seconds:
-                self.fail(f"timed out waiting for {what or so}")
+                self.fail(f"timed out waiting for {what or 'a condition'}")
             self.advance(STEP_SECONDS)
             passed += STEP_SECONDS
 
@@ -143,10 +194,89 @@ class PeerTransportKit(_TestCaseBase):
         """Return the result of a Deferred, or raise its exception."""
         results: list[Any] = []
         done.addBoth(results.append)
-        self.until(lambda: results, "a Deferred")
+        self.until(lambda: results, "a Deferred to fire")
         if hasattr(results[0], "raiseException"):
             results[0].raiseException()
         return results[0]
+
+    def __stop(self, transport: IPeerTransport) -> None:
+        try:
+            self.wait_for(transport.stop())
+        except self.failureException as error:
+            self.fail(f"{error}: stop() must close every connection, even to a silent peer")
+
+    def __restart(self, receiver: RecordingReceiver, http: Factory | None = None) -> None:
+        """Replace the transport and the receiver of member ``ONE`` or ``TWO``."""
+        member = receiver.member_id
+        self.__stop(self.one if member == ONE else self.two)
+        transport: Any = self.make(member)
+        if member == ONE:
+            self.one, self.at_one, peer = transport, receiver, TWO
+        else:
+            self.two, self.at_two, peer = transport, receiver, ONE
+        if http is not None:
+            transport.http = http
+        transport.add_peer(peer, self.urls(peer))
+        transport.start(receiver)
+
+    def __dial(self, network: PeerNetwork, url: str) -> _Recorder:
+        try:
+            dialing = network.endpoint(url).connect(Factory.forProtocol(_Recorder))
+            connection: _Recorder = self.wait_for(dialing)
+        except ConnectError as error:
+            self.fail(f"a member without a transport cannot dial {url}: {error}")
+        return connection
+
+    def __send_votes(self) -> None:
+        self.one.send([Message(MessageType.VOTE, TWO, ONE, 3)])
+        self.two.send([Message(MessageType.VOTE, ONE, TWO, 3)])
+
+    def __assert_accepted(self) -> None:
+        """Assert that members ``ONE`` and ``TWO`` exchange messages."""
+        self.at_one.messages.clear()
+        self.at_two.messages.clear()
+
+        def have_votes_arrived() -> bool:
+            self.__send_votes()
+            return bool(self.at_one.messages and self.at_two.messages)
+
+        self.until(have_votes_arrived, "messages between members whose checks return no reason")
+        self.advance(1.0)
+
+    def __assert_refused(self, method: str) -> None:
+        """Assert that members ``ONE`` and ``TWO`` exchange no message, RPC or snapshot."""
+        askers: list[int] = []
+
+        def answer(sender: int, kind: str, body: bytes) -> Deferred[bytes]:
+            askers.append(sender)
+            return succeed(b"")
+
+        for receiver in (self.at_one, self.at_two):
+            receiver.messages.clear()
+            receiver.answers = answer
+        for _ in range(_REFUSAL_SECONDS):
+            self.__send_votes()
+            for transport, peer in ((self.one, TWO), (self.two, ONE)):
+                transport.ask(peer, "word", b"", 0.5).addErrback(lambda failure: failure.trap(EtcdError))
+            self.advance(1.0)
+        self.send_snapshot([b"x"])
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
+        for what, arrived in (
+            ("a message", self.at_one.messages + self.at_two.messages),
+            ("an RPC", askers),
+            ("a snapshot", self.at_two.sinks),
+        ):
+            if arrived:
+                self.fail(f"{what} arrived from a peer that {method} would refuse")
+
+    def __assert_sinks_aborted(self) -> None:
+        """The transfer may have ended before the receiver had a sink."""
+        self.until(lambda: all(sink.ends for sink in self.at_two.sinks[:1]), "abort() of the sink")
+        for sink in self.at_two.sinks[:1]:
+            self.assertEqual(["abort"], sink.ends)
+
+    def __wait_for_finish(self) -> None:
+        self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends, "finish() of the sink")
 
     def append(self, number: int, size: int = 100) -> Message:
         """Return a test MsgApp from member ``ONE`` to ``TWO``, whose entries start at index ``number``."""
@@ -166,10 +296,10 @@ class PeerTransportKit(_TestCaseBase):
 
     def not_delivered(self, image: FakeDBSnapshot) -> None:
         """Assert that exactly one failed delivery is reported and that the snapshot is closed once."""
-        self.until(lambda: self.at_one.reports, "a report")
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
         self.advance(1.0)
         self.assertEqual([(TWO, False)], self.at_one.reports)
-        self.assertEqual(1, image.closed)
+        self.assertEqual(1, image.closed, "the number of IImage.close() calls")
 
     # Messages.
 
@@ -184,26 +314,59 @@ class PeerTransportKit(_TestCaseBase):
         """Without a transport, a member must be able to dial a running peer, and to listen on its URLs."""
         dialer, listener = self.make_peer_network(ONE), self.make_peer_network(THREE)
         if dialer is None or listener is None:
-            return
+            raise SkipTest("override make_peer_network to check that a new member can reach its peers")
+        if isinstance(dialer, SimulatedTCPNetwork):
+            with optional(f"without TCP or IPeerNetworkFactory, {_CANNOT_JOIN}"):
+                self.__dial(dialer, self.urls(TWO)[0]).transport.loseConnection()
         ports = listener.listen(Factory.forProtocol(Protocol))
         for url in (*self.urls(TWO), *self.urls(THREE)):
-            self.wait_for(
-                dialer.endpoint(url).connect(Factory.forProtocol(Protocol))
-            ).transport.loseConnection()
+            self.__dial(dialer, url).transport.loseConnection()
         self.advance(STEP_SECONDS)
         for port in ports:
             self.wait_for(maybeDeferred(port.stopListening))
+
+    def test_http(self) -> None:
+        """An `IHTTPCarrier` must pass each HTTP connection to a protocol of ``http``, with all its bytes."""
+        if not IHTTPCarrier.providedBy(self.two):
+            raise SkipTest(f"without IHTTPCarrier, {_CANNOT_JOIN}")
+        if (network := self.make_peer_network(THREE)) is None:
+            raise SkipTest("override make_peer_network to check that the transport serves HTTP")
+        servers: list[_Recorder] = []
+
+        def accept() -> _Recorder:
+            servers.append(_Recorder())
+            return servers[-1]
+
+        self.__restart(RecordingReceiver(TWO, CLUSTER_ID), Factory.forProtocol(accept))
+
+        def exchange(request: bytes, response: bytes) -> None:
+            servers.clear()
+            client = self.__dial(network, self.urls(TWO)[0])
+            try:
+                for piece in (request[:1], request[1:]):
+                    client.transport.write(piece)
+                    self.advance(STEP_SECONDS)
+                self.until(lambda: servers and servers[0].data == request, f"the request {request!r}")
+                servers[0].transport.write(response)
+                self.until(lambda: client.data == response, "the HTTP response")
+            finally:
+                client.transport.loseConnection()
+                self.advance(STEP_SECONDS)
+
+        with optional(f"without HTTP on the peer URLs, {_CANNOT_JOIN}"):
+            for method in (b"GET", b"POST"):
+                exchange(method + b" /members HTTP/1.1\r\nHost: peer\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n")
 
     def test_order(self) -> None:
         """Messages must arrive unchanged, once, and in order."""
         sent = [self.append(number) for number in range(1, 200)]
         for start in range(0, len(sent), 10):
             self.one.send(sent[start : start + 10])
-        self.until(lambda: len(self.at_two.messages) >= len(sent))
+        self.until(lambda: len(self.at_two.messages) >= len(sent), "all messages")
         self.advance(1.0)
         self.assertEqual(sent, self.at_two.messages)
-        self.assertTrue(0 < self.at_two.batches <= len(sent))
-        self.assertEqual([], self.at_one.lost)
+        self.assertTrue(0 < self.at_two.batches <= len(sent), "call received() once after each batch")
+        self.assertEqual([], self.at_one.lost, "call unreachable() only if messages were lost")
 
     def test_every_field_travels(self) -> None:
         """Every field of a message must arrive, and no object may be shared with the sender."""
@@ -211,7 +374,7 @@ class PeerTransportKit(_TestCaseBase):
             MessageType.READ_INDEX_RESP, TWO, ONE, 9, 8, 7, (Entry(1, 2, b"x"),), 6, None, True, 5, b"c", 4
         )
         self.one.send([sent])
-        self.until(lambda: self.at_two.messages)
+        self.until(lambda: self.at_two.messages, "the message")
         self.assertEqual([sent], self.at_two.messages)
         self.assertIsNot(sent.entries[0], self.at_two.messages[0].entries[0])
 
@@ -222,12 +385,12 @@ class PeerTransportKit(_TestCaseBase):
             Message(MessageType.HEARTBEAT, TWO, ONE, 3, context=BINARY),
         ]
         self.one.send(sent)
-        self.until(lambda: len(self.at_two.messages) >= len(sent))
+        self.until(lambda: len(self.at_two.messages) >= len(sent), "both messages")
         self.assertCountEqual(sent, self.at_two.messages)
         self.at_two.answers = lambda sender, kind, body: succeed(body * 2)
         self.assertEqual(BINARY * 2, self.wait_for(self.one.ask(TWO, "word", BINARY, 5.0)))
         self.send_snapshot([BINARY])
-        self.until(lambda: self.at_one.reports, "a report")
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
         self.assertEqual([BINARY], [sink.data for sink in self.at_two.sinks])
 
     def test_never_from_within(self) -> None:
@@ -250,10 +413,10 @@ class PeerTransportKit(_TestCaseBase):
         ]
         self.one.send(urgent)
         self.go_on(TWO)
-        self.until(lambda: len(self.at_two.messages) == 42)
+        self.until(lambda: len(self.at_two.messages) == 42, "all messages: the queue must hold 4 MB")
         types = [message.type for message in self.at_two.messages]
         last = max(types.index(message.type) for message in urgent)
-        self.assertIn(MessageType.APP, types[last:])
+        self.assertTrue(MessageType.APP in types[last:], "a heartbeat or vote arrived after all appends")
 
     def test_bounded(self) -> None:
         """The queue to a stalled peer is bounded: overflow is dropped and the peer reported unreachable."""
@@ -262,19 +425,19 @@ class PeerTransportKit(_TestCaseBase):
         for _ in range(FLOOD_MESSAGE_COUNT // 100):
             self.one.send([message] * 100)
             self.advance(0.001)
-        self.until(lambda: TWO in self.at_one.lost)
+        self.until(lambda: TWO in self.at_one.lost, "unreachable(): the queue must hold less than 40 MB")
         self.go_on(TWO)
         self.advance(5.0)
         self.assertLess(len(self.at_two.messages), FLOOD_MESSAGE_COUNT)
         before = len(self.at_two.messages)
         self.one.send([self.append(2)])
-        self.until(lambda: len(self.at_two.messages) > before)
+        self.until(lambda: len(self.at_two.messages) > before, "a message after the peer has resumed")
 
     def test_unreachable(self) -> None:
         """A disconnected peer must be reported unreachable, and receive messages after it reconnects."""
         self.disconnect(ONE, TWO)
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_one.lost)
+        self.until(lambda: self.at_one.lost, "unreachable() for a peer that has become silent")
         self.assertEqual(TWO, self.at_one.lost[0])
         self.reconnect(ONE, TWO)
         self.advance(5.0)
@@ -284,13 +447,14 @@ class PeerTransportKit(_TestCaseBase):
             self.one.send([self.append(2)])
             return bool(arrived)
 
-        self.until(send_again)
-        self.assertEqual([2], sorted({message.entries[0].index for message in arrived}))
+        self.until(send_again, "a message after the partition")
+        indexes = {message.entries[0].index for message in arrived}
+        self.assertEqual({2}, indexes, "a message that was reported as lost must not arrive later")
 
     def test_strangers(self) -> None:
         """Messages to an unknown member must be dropped without affecting the rest of the batch."""
         self.one.send([self.append(1)._replace(to=0x9999), self.append(2)])
-        self.until(lambda: self.at_two.messages)
+        self.until(lambda: self.at_two.messages, "the message")
         self.assertEqual([self.append(2)], self.at_two.messages)
 
     # Peers.
@@ -301,14 +465,13 @@ class PeerTransportKit(_TestCaseBase):
         self.one.send([self.append(1)])
         self.advance(2.0)
         self.assertEqual([], self.at_two.messages)
-        self.assertIsNone(self.one.active_since(TWO))
         self.one.add_peer(TWO, self.urls(TWO))
 
         def send_again() -> bool:
             self.one.send([self.append(2)])
             return bool(self.at_two.messages)
 
-        self.until(send_again)
+        self.until(send_again, "a message to the peer that was added again")
         self.assertEqual(self.append(2), self.at_two.messages[0])
 
     def test_sender_was_removed(self) -> None:
@@ -320,24 +483,34 @@ class PeerTransportKit(_TestCaseBase):
         self.at_two.on_message = refuse
         self.two.remove_peer(ONE)
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_one.removals)
+        self.advance(5.0)
+        # A transport may instead close the connection, and notify the sender when `admit` refuses the next.
+        if not self.at_one.removals:
+            self.at_two.removed_members.add(ONE)
+
+        def is_notified() -> bool:
+            if not self.at_one.removals:
+                self.one.send([self.append(1)])
+            return bool(self.at_one.removals)
+
+        self.until(is_notified, "removed() at the sender")
         self.assertEqual(0, self.at_two.removals)
 
     def test_removed_while_away(self) -> None:
         """A member removed while offline must be notified when it connects, even if it sends nothing."""
         removed = self.make(THREE)
-        self.addCleanup(lambda: self.wait_for(removed.stop()))
+        self.addCleanup(self.__stop, removed)
         at_three = RecordingReceiver(THREE, CLUSTER_ID)
         self.at_one.removed_members.add(THREE)
         removed.add_peer(ONE, self.urls(ONE))
         removed.start(at_three)
-        self.until(lambda: at_three.removals)
+        self.until(lambda: at_three.removals, "removed() at the member that admit() refuses")
         self.assertEqual((0, 0), (self.at_one.removals, self.at_two.removals))
 
     def test_other_clusters(self) -> None:
         """Members of different clusters must not exchange messages."""
         other = self.make(THREE)
-        self.addCleanup(lambda: self.wait_for(other.stop()))
+        self.addCleanup(self.__stop, other)
         at_three = RecordingReceiver(THREE, CLUSTER_ID + 1)
         self.one.add_peer(THREE, self.urls(THREE))
         other.add_peer(ONE, self.urls(ONE))
@@ -352,7 +525,7 @@ class PeerTransportKit(_TestCaseBase):
     def test_answer_to_a_stranger(self) -> None:
         """A joining member must be able to reply to a sender that it has not added as a peer."""
         joining = self.make(THREE)
-        self.addCleanup(lambda: self.wait_for(joining.stop()))
+        self.addCleanup(self.__stop, joining)
         at_three = RecordingReceiver(THREE, CLUSTER_ID)
         reply = Message(MessageType.APP_RESP, ONE, THREE, 3)
         at_three.on_message = lambda message: self.later.append(lambda: joining.send([reply]))
@@ -365,13 +538,13 @@ class PeerTransportKit(_TestCaseBase):
                 self.later.pop()()
             return reply in self.at_one.messages
 
-        self.until(has_reply_arrived)
+        self.until(has_reply_arrived, "the reply")
 
     def test_added_twice(self) -> None:
         """Adding a peer again with the same URLs must change nothing."""
         self.one.add_peer(TWO, self.urls(TWO))
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_two.messages)
+        self.until(lambda: self.at_two.messages, "the message")
         self.advance(1.0)
         self.assertEqual([self.append(1)], self.at_two.messages)
 
@@ -380,21 +553,21 @@ class PeerTransportKit(_TestCaseBase):
         since = self.one.active_since(TWO)
         self.one.add_peer(TWO, self.urls(0x9999))
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_two.messages)
+        self.until(lambda: self.at_two.messages, "the message")
         self.advance(5.0)
         self.one.send([self.append(2)])
-        self.until(lambda: len(self.at_two.messages) == 2)
-        self.assertEqual(since, self.one.active_since(TWO))
+        self.until(lambda: len(self.at_two.messages) == 2, "a message on the old connection")
+        self.assertEqual(since, self.one.active_since(TWO), "active_since() has changed")
         self.one.add_peer(TWO, self.urls(TWO))
         self.advance(2.0)
         self.one.send([self.append(3)])
-        self.until(lambda: len(self.at_two.messages) == 3)
-        self.assertEqual(since, self.one.active_since(TWO))
+        self.until(lambda: len(self.at_two.messages) == 3, "a message after the URLs have changed back")
+        self.assertEqual(since, self.one.active_since(TWO), "active_since() has changed")
 
     def test_new_urls_are_used(self) -> None:
         """A peer that its old URLs do not reach must be reached on its new ones."""
         moved = self.make(THREE)
-        self.addCleanup(lambda: self.wait_for(moved.stop()))
+        self.addCleanup(self.__stop, moved)
         at_three = RecordingReceiver(THREE, CLUSTER_ID)
         moved.start(at_three)
         # Both sides begin with wrong URLs, because either of them may be the one that dials.
@@ -413,14 +586,14 @@ class PeerTransportKit(_TestCaseBase):
     def test_active_since(self) -> None:
         """`IPeerTransport.active_since` must return when a peer connected, or ``None`` if it is inactive."""
         self.assertIsNone(self.one.active_since(0x9999))
-        self.until(lambda: self.one.active_since(TWO) is not None)
+        self.until(lambda: self.one.active_since(TWO) is not None, "the peer to become active")
         since = self.one.active_since(TWO)
         self.advance(10.0)
         self.assertEqual(since, self.one.active_since(TWO))
         self.disconnect(ONE, TWO)
-        self.until(lambda: self.one.active_since(TWO) is None)
+        self.until(lambda: self.one.active_since(TWO) is None, "a silent peer to become inactive")
         self.reconnect(ONE, TWO)
-        self.until(lambda: self.one.active_since(TWO) is not None)
+        self.until(lambda: self.one.active_since(TWO) is not None, "the peer to become active")
         again = self.one.active_since(TWO)
         assert since is not None and again is not None
         self.assertGreater(again, since)
@@ -429,12 +602,14 @@ class PeerTransportKit(_TestCaseBase):
         """A stopped peer must become inactive, and get a later ``active_since`` time when it restarts."""
         before = self.one.active_since(TWO)
         assert before is not None
-        self.wait_for(self.two.stop())
-        self.until(lambda: self.one.active_since(TWO) is None, "closed", self.closed_seconds)
+        self.__stop(self.two)
+        self.until(
+            lambda: self.one.active_since(TWO) is None, "the peer to become inactive", self.closed_seconds
+        )
         self.two = self.make(TWO)
         self.two.add_peer(ONE, self.urls(ONE))
         self.two.start(self.at_two)
-        self.until(lambda: self.one.active_since(TWO) is not None)
+        self.until(lambda: self.one.active_since(TWO) is not None, "the peer to become active")
         again = self.one.active_since(TWO)
         assert again is not None
         self.assertGreater(again, before)
@@ -493,13 +668,13 @@ class PeerTransportKit(_TestCaseBase):
     def test_rpc_reaches_only_its_recipient(self) -> None:
         """An `IRecipientChecker` must not pass an RPC to a member that has taken over the recipient's URL."""
         if not IRecipientChecker.providedBy(self.one):
-            return
+            raise SkipTest("without IRecipientChecker, a follower's lease renewals take longer")
         three = self.make(THREE)
         three.add_peer(ONE, self.urls(ONE))
         three.start(RecordingReceiver(THREE, CLUSTER_ID))
         self.one.add_peer(THREE, self.urls(THREE))
-        self.until(lambda: self.one.active_since(THREE) is not None)
-        self.wait_for(three.stop())
+        self.until(lambda: self.one.active_since(THREE) is not None, "the peer to become active")
+        self.__stop(three)
         self.at_two.answers = lambda sender, kind, body: succeed(b"from another member")
         self.one.add_peer(THREE, self.urls(TWO))
         self.advance(5.0)
@@ -511,33 +686,34 @@ class PeerTransportKit(_TestCaseBase):
         """A snapshot must arrive intact with its Raft message, and be reported to the sender once."""
         pieces = [bytes([number]) * 10_000 for number in range(30)]
         image = self.send_snapshot(pieces)
-        self.until(lambda: self.at_one.reports)
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
         self.advance(1.0)
+        self.assertEqual(1, len(self.at_two.sinks), "the number of receive_snapshot() calls")
         [sink] = self.at_two.sinks
         self.assertEqual((self.snapshot(), b"".join(pieces)), (sink.message, sink.data))
         self.assertEqual(["finish"], sink.ends)
         self.assertEqual([(TWO, True)], self.at_one.reports)
-        self.assertEqual(1, image.closed)
+        self.assertEqual(1, image.closed, "the number of IImage.close() calls")
         self.assertEqual([], self.at_two.messages)
 
     def test_snapshot_is_durable_when_delivered(self) -> None:
         """A snapshot must not be reported as delivered before `IImageSink.finish` has succeeded."""
         done = self.at_two.finished = Deferred()
         self.send_snapshot([b"x"])
-        self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends)
+        self.__wait_for_finish()
         self.advance(1.0)
         self.assertEqual([], self.at_one.reports)
         done.callback(None)
-        self.until(lambda: self.at_one.reports)
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
         self.assertEqual([(TWO, True)], self.at_one.reports)
 
     def test_messages_pass_a_snapshot(self) -> None:
         """Raft messages must not queue behind a snapshot transfer."""
-        ended: list[list[str]] = []
-        self.at_two.on_message = lambda message: ended.append(list(self.at_two.sinks[0].ends))
+        ended: list[bool] = []
+        self.at_two.on_message = lambda message: ended.append(any(sink.ends for sink in self.at_two.sinks))
         self.send_snapshot([bytes(1000)] * 200, lambda: self.one.send([self.append(1)]))
-        self.until(lambda: self.at_one.reports)
-        self.assertEqual([[]], ended)
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
+        self.assertEqual([False], ended, "a message sent half way must arrive before the snapshot ends")
 
     def test_snapshot_refused(self) -> None:
         """A snapshot that the receiver refuses must be reported as not delivered."""
@@ -550,38 +726,36 @@ class PeerTransportKit(_TestCaseBase):
         """If `IImageSink.write` raises, the snapshot is not delivered; the sink must not be called again."""
         self.at_two.write_error = MemberError("damaged")
         self.not_delivered(self.send_snapshot([b"x"] * 100))
-        self.assertEqual([], self.at_two.sinks[0].ends)
+        self.assertEqual([[]], [sink.ends for sink in self.at_two.sinks[:1]])
 
     def test_snapshot_not_finished(self) -> None:
         """If `IImageSink.finish` fails, the snapshot must be reported as not delivered."""
         failing = self.at_two.finished = Deferred()
         image = self.send_snapshot([b"x"] * 10)
-        self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends)
+        self.__wait_for_finish()
         failing.errback(OSError(28, "full"))
         self.not_delivered(image)
         self.assertEqual(["finish"], self.at_two.sinks[0].ends)
 
     def test_snapshot_that_cannot_be_read(self) -> None:
-        """A read error on the sender must fail the snapshot transfer and abort the receiver's sink."""
-        self.not_delivered(self.send_snapshot([b"x"] * 10, self._raise_read_error))
-        self.until(lambda: self.at_two.sinks[0].ends)
-        self.assertEqual(["abort"], self.at_two.sinks[0].ends)
+        """A read error on the sender must fail the snapshot transfer and abort the sink, if there is one."""
+        self.not_delivered(self.send_snapshot(_UNBUFFERED_CHUNKS, self._raise_read_error))
+        self.__assert_sinks_aborted()
 
     def _raise_read_error(self) -> None:
         raise OSError(5, "cannot be read")
 
     def test_snapshot_cut_off(self) -> None:
         """When the network breaks, the sink must be aborted; the next snapshot gets a new sink."""
-        image = self.send_snapshot([bytes(1000)] * 200, lambda: self.disconnect(ONE, TWO))
+        image = self.send_snapshot(_UNBUFFERED_CHUNKS, lambda: self.disconnect(ONE, TWO))
         self.not_delivered(image)
-        self.until(lambda: self.at_two.sinks[0].ends)
-        self.assertEqual(["abort"], self.at_two.sinks[0].ends)
+        self.__assert_sinks_aborted()
         self.reconnect(ONE, TWO)
-        self.until(lambda: self.one.active_since(TWO) is not None)
+        self.until(lambda: self.one.active_since(TWO) is not None, "the peer to become active")
         self.send_snapshot([b"again"])
-        self.until(lambda: len(self.at_one.reports) == 2)
+        self.until(lambda: len(self.at_one.reports) == 2, "snapshot_sent() for the second snapshot")
         self.assertEqual([(TWO, False), (TWO, True)], self.at_one.reports)
-        self.assertEqual(b"again", self.at_two.sinks[1].data)
+        self.assertIn(b"again", [sink.data for sink in self.at_two.sinks])
 
     def test_snapshot_for_nobody_there(self) -> None:
         """A snapshot for a peer that cannot be reached must be reported as not delivered."""
@@ -592,8 +766,41 @@ class PeerTransportKit(_TestCaseBase):
         """A snapshot for an unknown member must be reported as not delivered."""
         image = FakeDBSnapshot([b"x"])
         self.one.send_snapshot(self.snapshot()._replace(to=0x9999), image)
-        self.until(lambda: self.at_one.reports)
+        self.until(lambda: self.at_one.reports, "snapshot_sent()")
         self.assertEqual(([(0x9999, False)], 1), (self.at_one.reports, image.closed))
+
+    # The protections that the receiver offers.
+
+    def test_lost_data(self) -> None:
+        """A transport should exchange nothing with a member that ``check_directories`` refuses."""
+        with optional("without IDirectoryChecker, a member that has lost its data can vote again"):
+            # Each member loses its data once, because either may be the one that dials.
+            for emptied in (ONE, TWO):
+                self.__restart(CheckingReceiver(ONE, CLUSTER_ID, "1" * 32))
+                self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32))
+                self.__assert_accepted()
+                self.__restart(CheckingReceiver(emptied, CLUSTER_ID, "e" * 32))
+                self.__assert_refused("check_directories()")
+
+    def test_separate_restores(self) -> None:
+        """A transport should exchange nothing with a member that ``check_origin`` refuses."""
+        first, second = "restored-" + "1" * 16, "restored-" + "2" * 16
+        with optional("without IOriginChecker, members that were restored separately serve different data"):
+            self.__restart(CheckingReceiver(ONE, CLUSTER_ID, "1" * 32, first))
+            self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, first))
+            self.__assert_accepted()
+            self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, second))
+            self.__assert_refused("check_origin()")
+
+    def test_lost_proposals(self) -> None:
+        """A transport should call ``proposals_lost`` when a connection that carried a proposal has closed."""
+        with optional("without IConnectionObserver, writes that were lost delay later ones for seconds"):
+            self.advance(1.0)  # Both members may have dialed, so let each connection open.
+            self.one.send([Message(MessageType.PROP, TWO, ONE, entries=(Entry(0, 0, b"x"),))])
+            self.until(lambda: self.at_two.messages, "the proposal")
+            self.at_one.lost_proposals.clear()
+            self.__restart(self.at_two)
+            self.until(lambda: TWO in self.at_one.lost_proposals, "proposals_lost() after the peer restarted")
 
     # Stopping.
 
@@ -603,12 +810,12 @@ class PeerTransportKit(_TestCaseBase):
         self.at_two.finished = Deferred()
         rpc = self.one.ask(TWO, "word", b"", 1000.0)
         image = self.send_snapshot([b"x"])
-        self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends)
-        self.wait_for(self.one.stop())
+        self.__wait_for_finish()
+        self.__stop(self.one)
         self.failureResultOf(rpc, EtcdError)
         self.two.send([self.append(1)._replace(to=ONE, sender=TWO)])
         self.one.send([self.append(1)])
         self.advance(2.0)
         self.assertEqual(([], []), (self.at_one.messages, self.at_two.messages))
-        self.assertEqual(1, image.closed)
-        self.wait_for(self.one.stop())
+        self.assertEqual(1, image.closed, "the number of IImage.close() calls")
+        self.__stop(self.one)

@@ -17,8 +17,8 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from hashlib import shake_128
 from http.client import HTTPConnection
 from pathlib import Path
@@ -32,6 +32,7 @@ from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.sync import Client
 from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.processes import MemberProcess, ProcessCluster
+from twistedetcd.testing.rules import optional
 from twistedetcd.util.work import SLICE_KEYS
 
 if TYPE_CHECKING:
@@ -63,6 +64,10 @@ class PluginKit(_TestCaseBase):
     After each step, the members must agree and must have every acknowledged write.  With a backend that is
     not durable, the snapshot to a lagging member and the restore are skipped.
 
+    A second test adds a fourth member to a running cluster, and removes it.  If either step fails, that test
+    skips, and its reason says what your users will lack.  A peer transport needs
+    `twistedetcd.interfaces.IHTTPCarrier` to pass it.  All peer URLs are ``http://127.0.0.1:PORT``.
+
     An applier that declares ``changes_results`` may change writes, and may reject leases, large requests and
     binary data.  It must accept users, roles and small puts: adapt `key_prefix` and `value` to its rules.
 
@@ -88,20 +93,30 @@ class PluginKit(_TestCaseBase):
 
     def test_members_agree_and_lose_nothing(self) -> None:
         """Each step leaves three members with the same keys, leases, users and roles."""
+        with self.__scenario() as scenario:
+            for name, step in scenario.steps().items():
+                scenario.run(name, step)
+
+    def test_member_joins_and_leaves(self) -> None:
+        """A member that is added to a running cluster gets its data, and exits when it is removed."""
+        needs = " (a peer transport needs IHTTPCarrier)" if self.peer_transport else ""
+        with self.__scenario() as scenario:
+            scenario.run("start", scenario.start)
+            with optional(f"no member can join the cluster, and the cluster cannot manage itself{needs}"):
+                scenario.run("add a member", scenario.add_member)
+            with optional("a member cannot be removed from the cluster"):
+                scenario.run("remove a member", scenario.remove_member)
+
+    @contextmanager
+    def __scenario(self) -> Iterator[_Scenario]:
         if not (self.backend or self.wal or self.peer_transport or self.applier):
             self.fail("name the plugin to test in the attribute backend, wal, peer_transport or applier")
         # Unlike trial's directory, this one has a path that is short enough for a Unix socket.
         with TemporaryDirectory(prefix="twistedetcd-") as directory:
             flags = (*_FLAGS, *_plugin_flags(self, "backend", "wal", "peer_transport", "applier"))
             cluster = ProcessCluster(Path(directory), flags, self.wait_seconds)
-            scenario = _Scenario(self, cluster)
             try:
-                for name, step in scenario.steps().items():
-                    try:
-                        step()
-                        scenario.verify()
-                    except Exception as error:
-                        self.fail(f"step {name!r} failed: {error}\n{self._save_logs(cluster)}")
+                yield _Scenario(self, cluster)
             finally:
                 cluster.kill(*cluster.members)
 
@@ -167,7 +182,7 @@ class _Scenario:
     def steps(self) -> dict[str, Callable[[], None]]:
         """Return the steps that apply to the plugins, in order and by name."""
         steps = {
-            "start": self._start,
+            "start": self.start,
             "leases": self._use_leases,
             "users": self._add_users,
             "large transaction": self._write_large_transaction,
@@ -183,6 +198,14 @@ class _Scenario:
             # Such a member keeps its whole WAL instead of taking snapshots, and has no store to restore into.
             del steps["snapshot to a lagging member"], steps["restore"]
         return steps
+
+    def run(self, name: str, step: Callable[[], None]) -> None:
+        """Run a step and verify its outcome.  A failure names the step, and shows the members' logs."""
+        try:
+            step()
+            self.verify()
+        except Exception as error:
+            self._suite.fail(f"step {name!r} failed: {error}\n{self._suite._save_logs(self._cluster)}")
 
     def verify(self) -> None:
         """Check that the members agree, and that they have exactly what was acknowledged."""
@@ -232,13 +255,26 @@ class _Scenario:
         if self._attempt(lambda client: client.txn([], [txn.put(*pair, lease) for pair in pairs.items()])):
             self._expect(pairs, lease)
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start the first three members."""
         cluster = self._cluster
         cluster.start(*cluster.members)
         self.verify()
         if self._changes_results:
             cluster.wait_until(lambda: all(map(_has_active_appliers, cluster.members)), "the applier")
         self._put_singly(b"first")
+
+    def add_member(self) -> None:
+        """Add a fourth member, after so many writes that it needs a snapshot if the backend is durable."""
+        self._put_singly(b"before-join", 2 * _SNAPSHOT_ENTRIES)
+        self._cluster.add("m4")
+        self.verify()
+        self._put_singly(b"joined")
+
+    def remove_member(self) -> None:
+        """Remove the newest member."""
+        self._cluster.remove(self._cluster.members[-1])
+        self._put_singly(b"removed")
 
     def _grant(self, lease: int, pairs: Mapping[bytes, bytes]) -> None:
         def grant(client: Client) -> None:

@@ -1,4 +1,4 @@
-"""Three members that run as child processes, so that a test can kill them."""
+"""Members that run as child processes, so that a test can kill them."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ TRANSIENT_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 """The codes of the errors that a healthy cluster returns during a start or an election."""
 _POLL_SECONDS = 0.1
 _LOG_LINES_SHOWN = 4
+_SERVING_LOG_TEXT = "ready to serve client requests"
 
 
 class MemberProcess:
@@ -34,15 +35,28 @@ class MemberProcess:
         self.log.touch()
         self.client_url, self.peer_url = (f"http://127.0.0.1:{port}" for port in free_ports(2))
         self.process: subprocess.Popen[bytes] | None = None
+        self._earlier_runs_characters = 0
+
+    def begin_run(self) -> None:
+        """Note that the rest of the log belongs to a new process."""
+        self._earlier_runs_characters = len(self.read_log())
+
+    def is_serving(self) -> bool:
+        """Return whether the current run has begun to serve clients."""
+        return _SERVING_LOG_TEXT in self.read_log()[self._earlier_runs_characters :]
 
     def read_log(self) -> str:
         """Return the output of all of the member's runs."""
         return self.log.read_text(errors="replace")
 
 
+def _find_member_id(client: sync.Client, member: MemberProcess) -> int:
+    return next((one.ID for one in client.members() if member.peer_url in one.peerURLs), 0)
+
+
 class ProcessCluster:
     """
-    A static cluster of three members on the loopback interface.
+    A static cluster that starts with three members, on the loopback interface.
 
     Args:
         directory: The members' working directory, which also holds their data and logs.
@@ -85,17 +99,48 @@ class ProcessCluster:
                 command, cwd=self.directory, env=self._environment, stdout=log, stderr=log
             )
 
-    def start(self, *members: MemberProcess) -> None:
+    def start(self, *members: MemberProcess, state: str = "new") -> None:
         """Start members, without waiting for them to serve."""
         for member in members:
+            member.begin_run()
             member.process = self._spawn(
                 "twistedetcd.launcher",
                 member,
                 f"--listen-client-urls={member.client_url}",
                 f"--advertise-client-urls={member.client_url}",
                 f"--listen-peer-urls={member.peer_url}",
+                f"--initial-cluster-state={state}",
                 *self._flags,
             )
+
+    def add(self, name: str) -> None:
+        """Add a voting member to the running cluster, and start it."""
+        member = MemberProcess(self.directory, name)
+
+        def add(client: sync.Client) -> None:
+            if not _find_member_id(client, member):  # An attempt that timed out may have been applied.
+                client.add_member(member.peer_url)
+
+        self.call(add)
+        self.members.append(member)
+        self.start(member, state="existing")
+
+    def remove(self, member: MemberProcess) -> None:
+        """Remove a running member from the cluster, and wait until it has noticed and exited."""
+
+        def remove(client: sync.Client) -> None:
+            if member_id := _find_member_id(client, member):
+                client.remove_member(member_id)
+
+        process, member.process = member.process, None  # Its exit is no longer a failure.
+        assert process is not None
+        try:
+            self.call(remove)
+            self.wait_until(lambda: process.poll() is not None, f"the removed member {member.name} to exit")
+        finally:
+            process.kill()
+            process.wait()
+        self.members.remove(member)
 
     def kill(self, *members: MemberProcess) -> None:
         """Kill members at the same moment."""
@@ -148,6 +193,8 @@ class ProcessCluster:
     def call(self, function: Callable[[sync.Client], T], member: MemberProcess | None = None) -> T:
         """Call a function with a client of one member, again after each transient error."""
         member = member or self.running[0]
+        # A client that dialed a member which is still starting would log its retries.
+        self.wait_until(member.is_serving, f"{member.name} to serve clients")
         user = "root" if self.root_password else ""
         with sync.connect(member.client_url, user=user, password=self.root_password) as client:
             return self.wait_until(lambda: [function(client)], f"a response from {member.name}")[0]

@@ -8,7 +8,15 @@ from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberRemovedError
-from twistedetcd.interfaces import IConnectionObserver, IImage, IImageSink, IRaftReceiver
+from twistedetcd.interfaces import (
+    DirectoryIdentities,
+    IConnectionObserver,
+    IDirectoryChecker,
+    IImage,
+    IImageSink,
+    IOriginChecker,
+    IRaftReceiver,
+)
 from twistedetcd.raft.types import Message
 
 
@@ -81,6 +89,40 @@ class RecordingReceiver:
 
     def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
         return self.answers(sender, kind, body)
+
+
+@implementer(IDirectoryChecker, IOriginChecker)
+class CheckingReceiver(RecordingReceiver):
+    """
+    A `RecordingReceiver` that checks handshakes as a member does.
+
+    Args:
+        directory: The identity of its data directory.
+        origin: The origin of its data.
+    """
+
+    def __init__(self, member_id: int, cluster_id: int, directory: str, origin: str = "") -> None:
+        super().__init__(member_id, cluster_id)
+        self._directory, self._origin = directory, origin
+        self._directories_by_peer: dict[int, str] = {}
+
+    def directory_identities(self, peer: int) -> DirectoryIdentities:
+        return DirectoryIdentities(self._directory, self._directories_by_peer.get(peer, ""))
+
+    def check_directories(self, peer: int, presented: DirectoryIdentities) -> str:
+        if not presented.sender:
+            return ""
+        if presented.recipient not in ("", self._directory):
+            return f"member {self.member_id:x} has lost its data"
+        if self._directories_by_peer.setdefault(peer, presented.sender) != presented.sender:
+            return f"member {peer:x} has lost its data"
+        return ""
+
+    def get_origin(self) -> str:
+        return self._origin
+
+    def check_origin(self, peer: int, presented: str) -> str:
+        return "" if presented in ("", self._origin) else f"member {peer:x} comes from another restore"
 
 
 @implementer(IImageSink)

@@ -19,6 +19,7 @@ from twistedetcd.backends.memory import MemoryFactory
 from twistedetcd.interfaces import IBackend, IPeerTransport
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.native.transport import PeerTransport
+from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.testing.backend import BackendKit
@@ -118,6 +119,9 @@ class TCPTests(PeerTransportKit, SynchronousTestCase):
 
     def go_on(self, member: int) -> None:
         self.network.unstall(member)
+
+    def make_peer_network(self, member: int) -> PeerNetwork:
+        return self.network.at(member)
 
 
 class RaftHTTPTests(TCPTests):

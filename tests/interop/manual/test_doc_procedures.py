@@ -229,7 +229,7 @@ class ProcedureTests(ShellCase):
         self.check(
             [
                 save("test_mine.py", suite),
-                *quiet(*(f"{one} | grep 'PASSED (successes=[1-9]'" for one in readme_commands("trial "))),
+                *quiet(*(f"{one} | grep 'PASSED (.*successes=[1-9]'" for one in readme_commands("trial "))),
                 *quiet("trial tests.raft.test_values | grep 'PASSED (successes=[1-9]'"),
                 *quiet(
                     f"pytest -p no:cacheprovider --basetemp=temp '{DOCS.parent}/tests/raft/test_vectors.py'"

@@ -10,3 +10,7 @@ class ClusterTests(PluginKit, SynchronousTestCase):
     wal = "sqlite"
     peer_transport = "unix"
     applier = "value-limit:bytes=100000"
+
+
+class FramedClusterTests(PluginKit, SynchronousTestCase):
+    peer_transport = "framed"

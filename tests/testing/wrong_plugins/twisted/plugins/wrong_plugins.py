@@ -13,12 +13,13 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.threads import deferToThread
 from twisted.plugin import IPlugin
 from twistedetcd_parts.engine import CACHE_KIB, SQLiteBackend, SQLiteFactory, SQLiteView
+from twistedetcd_parts.framed import FramedPeersFactory
 from twistedetcd_parts.limit import ValueLimitFactory
 from twistedetcd_parts.log import SQLiteLogFactory
 from zope.interface import implementer
 
 from twistedetcd.apply.txn import requests_in
-from twistedetcd.interfaces import IApplier, IApplierFactory
+from twistedetcd.interfaces import IApplier, IApplierFactory, IPeerTransport, IRaftReceiver
 from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse, PutRequest
 from twistedetcd.peers.tcp import TCPPeersFactory
 
@@ -198,6 +199,57 @@ class AlwaysActive(AlteredTransport):
         return transport
 
 
+@implementer(IRaftReceiver)
+class PlainReceiver:
+    """Hides the optional interfaces of a receiver."""
+
+    def __init__(self, receiver):
+        self.receiver = receiver
+
+    def __getattr__(self, name):
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self.receiver, name)
+
+
+@implementer(IPeerTransport)
+class PlainTransport:
+    """Hides the optional interfaces of a transport."""
+
+    def __init__(self, transport):
+        self.transport = transport
+
+    def __getattr__(self, name):
+        if name.startswith("__") or name == "http":
+            raise AttributeError(name)
+        return getattr(self.transport, name)
+
+    def start(self, receiver):
+        self.transport.start(PlainReceiver(receiver))
+
+
+class PlainFactory(FramedPeersFactory):
+    name = "plain"
+
+    def open(self, config, reactor, **options):
+        return PlainTransport(super().open(config, reactor))
+
+
+class SilentRemoval(FramedPeersFactory):
+    """Never tells its member that a peer has reported its removal."""
+
+    name = "silent-removal"
+
+    def open(self, config, reactor, **options):
+        def start(receiver):
+            receiver.removed = lambda: None
+            real_start(receiver)
+
+        transport = super().open(config, reactor)
+        real_start, transport.start = transport.start, start
+        return transport
+
+
 @implementer(IPlugin, IApplierFactory, IApplier)
 class Applier:
     help = "A wrong applier."
@@ -266,4 +318,5 @@ decodes_keys, decodes_values, decodes_range_ends = DecodesKeys(), DecodesValues(
 joined_keys, absolute_manifest, one_thread = JoinedKeys(), AbsoluteManifest(), OneThread()
 own_threads, commit_on_close, keeps_suffix = OwnThreads(), CommitOnClose(), KeepsSuffix()
 small_frames, first_urls, always_active = SmallFrames(), FirstURLs(), AlwaysActive()
+plain, silent_removal = PlainFactory(), SilentRemoval()
 reads_response, undeclared_limit, salted_checksum = ReadsResponse(), UndeclaredLimit(), SaltedChecksum()

@@ -1,0 +1,48 @@
+"""Makes the failures and skips of a conformance suite say which rule is broken."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from typing import Any, TypeVar
+from unittest import SkipTest
+
+SuiteT = TypeVar("SuiteT", bound=type)
+
+
+def names_rules(suite: SuiteT) -> SuiteT:
+    """Add a test's rule, which is the first line of its docstring, to each exception that it raises."""
+    for name, test in list(vars(suite).items()):
+        if name.startswith("test_"):
+            setattr(suite, name, _naming_rule(test))
+    return suite
+
+
+def _naming_rule(test: Callable[[Any], None]) -> Callable[[Any], None]:
+    rule = (test.__doc__ or test.__name__).strip().splitlines()[0]
+
+    @wraps(test)
+    def run(case: Any) -> None:
+        try:
+            test(case)
+        except SkipTest:
+            raise
+        except Exception as error:
+            # Trial does not print notes, so extend the message wherever that is plain text.
+            if error.args in ((), (str(error),)):
+                error.args = (f"{error}\nRule: {rule}",)
+            else:
+                error.add_note(f"Rule: {rule}")
+            raise
+
+    return run
+
+
+@contextmanager
+def optional(lack: str) -> Iterator[None]:
+    """Turn a failed assertion into a skip, whose reason begins with what the plugin's users will lack."""
+    try:
+        yield
+    except AssertionError as error:
+        raise SkipTest(f"{lack}: {error}") from error
