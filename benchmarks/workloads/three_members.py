@@ -5,6 +5,9 @@ A managed cluster also manages its membership and backs up to a directory. etcd 
 as it does in the plain rows.
 
 kube-apiserver has all three endpoints and its default watch cache.
+
+The clusters of all programs run at once and take short turns, because a machine's speed drifts by more than
+the servers differ. A round is one turn of each cluster.
 """
 
 from __future__ import annotations
@@ -13,10 +16,11 @@ import json
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 from statistics import mean, median
 from tempfile import TemporaryDirectory
@@ -41,6 +45,7 @@ from benchmarks.workloads.apiserver import (
     NODES,
     PODS,
     WRITERS,
+    Connect,
     pod_manifest,
     send_heartbeats,
     share_among_writers,
@@ -66,9 +71,9 @@ RENEWAL_ROWS = [
     for figure, unit in (("cpu", "CPU µs"), ("latency", "median µs"))
 ]
 COUNT_ROWS = [
-    Row(f"three-count-{name}-{count}", f"Three managed members: {title}", f"{unit} {per}")
+    Row(f"three-count-{name}-{field}", f"Three managed members: {title}", f"{unit} {per}")
     for name, title, per in (("idle", "idle", "per second"), ("put", "a put through a follower", "per put"))
-    for count, unit in zip(Counts._fields, ("raft messages", "reactor turns", "Python calls"), strict=True)
+    for field, unit in zip(Counts._fields, ("raft messages", "reactor turns", "Python calls"), strict=True)
 ]
 
 
@@ -76,10 +81,10 @@ def _apiserver_rows(prefix: str, cluster: str) -> list[Row]:
     served = f"{cluster} under kube-apiserver"
     return [
         Row(f"{prefix}-create", f"{served}: creating a pod, {WRITERS} writers", "CPU µs"),
+        Row(f"{prefix}-heap", f"{served}: a member's heap", "MiB"),
         Row(f"{prefix}-heartbeat", f"{served}: a heartbeat, {WRITERS} writers", "CPU µs"),
         Row(f"{prefix}-steady", f"{served}: a heartbeat, {STEADY_RATE} per second", "CPU µs"),
         Row(f"{prefix}-idle", f"{served}: idle", "% of a core"),
-        Row(f"{prefix}-heap", f"{served}: a member's heap", "MiB"),
         Row(f"{prefix}-wakeups", f"{cluster} without clients: a member's wake-ups", "per second"),
     ]
 
@@ -114,6 +119,43 @@ def _cluster(session: Session, program: Program, is_managed: bool) -> Iterator[l
                 raise BenchError("the leader changed")
 
 
+@dataclass(frozen=True)
+class RunningCluster:
+    """One program's members, leader first, and the term in which that member must stay the leader."""
+
+    name: str
+    members: list[Server]
+    term: int | None
+
+
+@contextmanager
+def _clusters(session: Session, is_managed: bool) -> Iterator[list[RunningCluster]]:
+    """Yield a new cluster of each program."""
+    with ExitStack() as stack:
+        clusters = []
+        for program in session.programs:
+            members = stack.enter_context(_cluster(session, program, is_managed))
+            clusters.append(RunningCluster(program.name, members, members[0].leader_term()))
+        yield clusters
+
+
+def _take_turns(
+    session: Session,
+    clusters: Sequence[RunningCluster],
+    rows: Sequence[Row],
+    measure: Callable[[list[Server]], list[float]],
+) -> None:
+    def take_turn(cluster: RunningCluster) -> list[float]:
+        leader = cluster.members[0]
+        leader.settle()
+        figures = measure(cluster.members)
+        if cluster.term is None or leader.leader_term() != cluster.term:
+            raise BenchError("the leader changed")
+        return figures
+
+    session.compare(rows, clusters, take_turn)
+
+
 def _cpu_seconds_of(members: list[Server], work: Callable[[], object]) -> float:
     pids = [member.pid for member in members]
     before = exact_cpu_seconds(*pids)
@@ -121,42 +163,58 @@ def _cpu_seconds_of(members: list[Server], work: Callable[[], object]) -> float:
     return exact_cpu_seconds(*pids) - before
 
 
-def _wakeups_per_second(members: list[Server], seconds: float) -> float:
+def _wakeups_per_second(seconds: float, members: list[Server]) -> list[float]:
     pids = [member.pid for member in members]
-    members[0].settle()
     before = wakeup_count(*pids)
     time.sleep(seconds)
-    return (wakeup_count(*pids) - before) / seconds / len(members)
+    return [(wakeup_count(*pids) - before) / seconds / len(members)]
 
 
-def _measure_apiserver(session: Session, writes: int, is_managed: bool, program: Program) -> list[float]:
+def _compare_apiserver(session: Session, rows: Sequence[Row], writes: int, is_managed: bool) -> None:
+    create_row, heap_row, heartbeat_row, steady_row, idle_row, wakeups_row = rows
     seconds = session.options.seconds
     per_node, steady_count = max(2, writes // NODES), max(2, round(STEADY_RATE * seconds))
-    with _cluster(session, program, is_managed) as members, ChildProcesses() as children:
-        certificate = members[0].config.certificate
-        assert certificate is not None
-        port = start_apiserver(children, members[0], certificate, caches_pods=True)
-        connect, cost_of = partial(APIConnection, port, certificate), partial(_cpu_seconds_of, members)
+    connectors: dict[Server, Connect] = {}  # by leader
+    turn_numbers = count()
 
-        def create(connection: APIConnection, number: int) -> None:
-            connection.call("POST", PODS, pod_manifest(number))
+    def unused_numbers(amount: int) -> range:
+        first = next(turn_numbers) * max(writes, NODES)
+        return range(first, first + amount)
 
-        def beat_steadily() -> None:
-            with closing(connect()) as connection:
-                send_heartbeats(steady_count, connection, NODES, 1 / STEADY_RATE)
+    def create_pod(connection: APIConnection, number: int) -> None:
+        connection.call("POST", PODS, pod_manifest(number))
 
-        beat = partial(share_among_writers, connect, partial(send_heartbeats, per_node), range(NODES))
-        members[0].settle()
-        figures = [
-            1e6 * cost_of(partial(share_among_writers, connect, create, range(writes))) / writes,
-            1e6 * cost_of(beat) / (NODES * per_node),
-            1e6 * cost_of(beat_steadily) / steady_count,
-        ]
-        members[0].settle()
-        figures.append(100 * cost_of(partial(time.sleep, seconds)) / seconds)
-        figures.append(mean(memory_mib(member.pid, "RssAnon") for member in members))
-        children.kill_all()
-        return [*figures, _wakeups_per_second(members, seconds)]
+    def create(members: list[Server]) -> list[float]:
+        work = partial(share_among_writers, connectors[members[0]], create_pod, unused_numbers(writes))
+        cost = 1e6 * _cpu_seconds_of(members, work) / writes
+        return [cost, mean(memory_mib(member.pid, "RssAnon") for member in members)]
+
+    def beat(members: list[Server]) -> list[float]:
+        send = partial(send_heartbeats, per_node)
+        work = partial(share_among_writers, connectors[members[0]], send, unused_numbers(NODES))
+        return [1e6 * _cpu_seconds_of(members, work) / (NODES * per_node)]
+
+    def beat_steadily(members: list[Server]) -> list[float]:
+        [node] = unused_numbers(1)
+        with closing(connectors[members[0]]()) as connection:
+            work = partial(send_heartbeats, steady_count, connection, node, 1 / STEADY_RATE)
+            return [1e6 * _cpu_seconds_of(members, work) / steady_count]
+
+    def idle(members: list[Server]) -> list[float]:
+        return [100 * _cpu_seconds_of(members, partial(time.sleep, seconds)) / seconds]
+
+    with _clusters(session, is_managed) as clusters:
+        with ChildProcesses() as children:
+            for leader in (cluster.members[0] for cluster in clusters):
+                certificate = leader.config.certificate
+                assert certificate is not None
+                port = start_apiserver(children, leader, certificate, caches_pods=True)
+                connectors[leader] = partial(APIConnection, port, certificate)
+            _take_turns(session, clusters, [create_row, heap_row], create)
+            _take_turns(session, clusters, [heartbeat_row], beat)
+            _take_turns(session, clusters, [steady_row], beat_steadily)
+            _take_turns(session, clusters, [idle_row], idle)
+        _take_turns(session, clusters, [wakeups_row], partial(_wakeups_per_second, seconds))
 
 
 def _repeat(
@@ -175,49 +233,64 @@ def _repeat(
     return [1e6 * _cpu_seconds_of(members, work) / len(latencies), 1e6 * median(latencies)]
 
 
-def _measure_follower(session: Session, program: Program) -> list[float]:
-    with _cluster(session, program, is_managed=False) as members:
+def _call(member: Server, path: bytes, request: bytes) -> float:
+    member.client.call(path, request)
+    return time.perf_counter()
+
+
+def _compare_follower(session: Session) -> None:
+    seconds = session.options.seconds / 2
+
+    def put(members: list[Server], seconds: float = seconds) -> list[float]:
+        return _repeat(members, partial(_call, members[1], messages.PUT, PUT_REQUEST), seconds)
+
+    def get(members: list[Server]) -> list[float]:
+        return _repeat(members, partial(_call, members[1], messages.RANGE, messages.range_one(KEY)), seconds)
+
+    def watch(members: list[Server]) -> list[float]:
         follower, certificate = members[1], members[1].config.certificate
         assert certificate is not None
-        repeat = partial(_repeat, members, seconds=session.options.seconds / 2)
-
-        def call(path: bytes, request: bytes) -> float:
-            follower.client.call(path, request)
-            return time.perf_counter()
 
         def put_and_await_event() -> float:
             # Sent as a stream, so that the event can be read before the put's response.
-            put = follower.client.stream(messages.PUT, PUT_REQUEST)
-            count, arrived_at = next(event for event in events if event[0])
-            if count != 1 or len(list(put)) != 1:
+            responses = follower.client.stream(messages.PUT, PUT_REQUEST)
+            event_count, arrived_at = next(event for event in events if event[0])
+            if event_count != 1 or len(list(responses)) != 1:
                 raise BenchError("a put did not cause exactly one event")
             return arrived_at
 
-        repeat(partial(call, messages.PUT, PUT_REQUEST), seconds=session.options.warm_up)
-        figures = repeat(partial(call, messages.PUT, PUT_REQUEST))
-        figures += repeat(partial(call, messages.RANGE, messages.range_one(KEY)))
         with closing(Watchers(follower.port, [[[KEY]]], certificate.client_context())) as watchers:
             events = watchers.events()
-            return figures + repeat(put_and_await_event)
+            return _repeat(members, put_and_await_event, seconds)
+
+    with _clusters(session, is_managed=False) as clusters:
+        for cluster in clusters:
+            put(cluster.members, session.options.warm_up)
+        _take_turns(session, clusters, FOLLOWER_ROWS[:2], put)
+        _take_turns(session, clusters, FOLLOWER_ROWS[2:4], get)
+        _take_turns(session, clusters, FOLLOWER_ROWS[4:], watch)
 
 
-def _measure_renewals(session: Session, program: Program) -> list[float]:
-    def renew(member: Server) -> float:
-        response = member.client.call(messages.KEEP_ALIVE, messages.renew(LEASE_ID))
-        served_at = time.perf_counter()
-        if not messages.is_renewed(response):
-            raise BenchError("the lease was not renewed")
-        return served_at
+def _renew(member: Server) -> float:
+    response = member.client.call(messages.KEEP_ALIVE, messages.renew(LEASE_ID))
+    served_at = time.perf_counter()
+    if not messages.is_renewed(response):
+        raise BenchError("the lease was not renewed")
+    return served_at
 
-    with _cluster(session, program, is_managed=False) as members:
-        leader, follower, _ = members
-        leader.client.call(messages.GRANT, messages.grant(LEASE_ID))
-        figures: list[float] = []
-        for member in (leader, follower):
-            request = partial(renew, member)
-            _repeat(members, request, session.options.warm_up)
-            figures += _repeat(members, request, session.options.seconds / 2, 1 / RENEWAL_RATE)
-        return figures
+
+def _compare_renewals(session: Session) -> None:
+    def renew_steadily(position: int, members: list[Server]) -> list[float]:
+        request = partial(_renew, members[position])
+        return _repeat(members, request, session.options.seconds / 2, 1 / RENEWAL_RATE)
+
+    with _clusters(session, is_managed=False) as clusters:
+        for cluster in clusters:
+            cluster.members[0].client.call(messages.GRANT, messages.grant(LEASE_ID))
+            for member in cluster.members[:2]:
+                _repeat(cluster.members, partial(_renew, member), session.options.warm_up)
+        _take_turns(session, clusters, RENEWAL_ROWS[:2], partial(renew_steadily, 0))
+        _take_turns(session, clusters, RENEWAL_ROWS[2:], partial(renew_steadily, 1))
 
 
 def _read_counts(members: list[Server]) -> list[int]:
@@ -250,23 +323,26 @@ def _measure_counts(session: Session, program: Program) -> list[float]:
         busy, busy_seconds = _counts_of(members, put)
         members[0].settle()
         idle, idle_seconds = _counts_of(members, partial(time.sleep, session.options.seconds))
-    rates = [count / idle_seconds for count in idle]
+    rates = [total / idle_seconds for total in idle]
     # Without the idle share, a put would count more on a slower machine.
-    per_put = [(count - rate * busy_seconds) / COUNTED_PUTS for count, rate in zip(busy, rates, strict=True)]
+    per_put = [(total - rate * busy_seconds) / COUNTED_PUTS for total, rate in zip(busy, rates, strict=True)]
     return rates + per_put
 
 
 def group(keys_option: int) -> Group:
-    """Return the rows for a value of ``--keys``. Each round starts new clusters, one at a time."""
+    """Return the rows for a value of ``--keys``."""
     writes = max(1, keys_option // KEYS_PER_WRITE)
     plain = _apiserver_rows("three-apiserver", "Three members")
     managed = _apiserver_rows("three-managed", "Three managed members")
 
     def run_group(session: Session) -> None:
-        session.compare(plain, session.programs, partial(_measure_apiserver, session, writes, False))
-        session.compare(managed, session.programs, partial(_measure_apiserver, session, writes, True))
-        session.compare(FOLLOWER_ROWS, session.programs, partial(_measure_follower, session))
-        session.compare(RENEWAL_ROWS, session.programs, partial(_measure_renewals, session))
+        for rows, is_managed in ((plain, False), (managed, True)):
+            if session.wants(*rows):
+                _compare_apiserver(session, rows, writes, is_managed)
+        if session.wants(*FOLLOWER_ROWS):
+            _compare_follower(session)
+        if session.wants(*RENEWAL_ROWS):
+            _compare_renewals(session)
         countable = [program for program in session.programs if program.python]
         session.compare(COUNT_ROWS, countable, partial(_measure_counts, session))
 
