@@ -165,7 +165,8 @@ def _time_command(*command: object, member: Server | None = None) -> tuple[float
     return time.perf_counter() - started, peak_mib
 
 
-def _back_up_and_restore(children: ChildProcesses, home: Path, *key_files: Path) -> dict[str, float]:
+def back_up_and_restore(children: ChildProcesses, home: Path, *key_files: Path) -> dict[str, float]:
+    """Back up the store in ``home`` and restore it; return the figures by their titles."""
     server = start_with_backups(children, home, *(f"--backup-key-file={one}" for one in key_files))
     server.settle()
     backup_now = [str(_BIN / "twistedetcdctl"), "backup", "now", f"--endpoints={server.url('')}"]
@@ -187,15 +188,21 @@ def _back_up_and_restore(children: ChildProcesses, home: Path, *key_files: Path)
     return figures
 
 
-def encryption(children: ChildProcesses, home: Path, keys: int) -> None:
-    """Alternate between plain and encrypted backups of one store, and print the medians."""
+def prepare_encryption(children: ChildProcesses, home: Path, keys: int) -> Path:
+    """Fill a store for `back_up_and_restore`, and return a new key file."""
     subprocess.run(["age-keygen", "-o", key_file := home / "keys.txt"], capture_output=True, check=True)
     server = start(children, our_program(""), home)
     server.load(keys, randbytes(SNAPSHOT_VALUE_BYTES))
     server.displace_log(BATCH)
     server.stop()
+    return key_file
+
+
+def encryption(children: ChildProcesses, home: Path, keys: int) -> None:
+    """Alternate between plain and encrypted backups of one store, and print the medians."""
+    key_file = prepare_encryption(children, home, keys)
     rounds = [
-        (_back_up_and_restore(children, home), _back_up_and_restore(children, home, key_file))
+        (back_up_and_restore(children, home), back_up_and_restore(children, home, key_file))
         for _ in range(ENCRYPTION_ROUNDS)
     ]
     for name in rounds[0][0]:

@@ -34,6 +34,7 @@ VALUE_BYTES = 40_000  # the client needs a request to fit into HTTP/2's initial 
 READ_PAUSE_SECONDS = 0.001
 CATCH_UP_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.05
+ROUND_TRIP_MS, RATE_MB = 50.0, 12.0
 
 
 class CatchUp(NamedTuple):
@@ -93,8 +94,8 @@ def measure(program: Program, link: Link, missed_bytes: int = MISSED_BYTES) -> C
 def main() -> None:
     """Print a table for both peer protocols, and for the programs in the ``ETCD`` environment variable."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.catch_up", description=__doc__)
-    parser.add_argument("--round-trip", type=float, default=50.0, help="of the link, in ms (50)")
-    parser.add_argument("--rate", type=float, default=12.0, help="of the link, in MB/s (12)")
+    parser.add_argument("--round-trip", type=float, default=ROUND_TRIP_MS, help="of the link, in ms (50)")
+    parser.add_argument("--rate", type=float, default=RATE_MB, help="of the link, in MB/s (12)")
     options = parser.parse_args()
     link = Link(options.round_trip / 1000, options.rate * 1e6)
     programs = {

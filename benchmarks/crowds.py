@@ -283,6 +283,12 @@ def _put_until(client: Client, ended: Event) -> tuple[float, bool]:
     return longest_seconds, has_failed
 
 
+def allow_many_connections() -> None:
+    """Raise this process's limit on open files as far as it may."""
+    _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
+
+
 def measure(program: Program, case: Case) -> Outcome:
     """Run one crowd on a new cluster."""
     with ExitStack() as cleanup:
@@ -325,8 +331,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
+    allow_many_connections()
     programs = with_distinct_names([our_program(""), *map(etcd_program, find_etcds(os.environ))])
     print(f"Cells give {' / '.join(program.name for program in programs)}. Times are medians.\n")
     print("| At once | Longest put, s | Whole crowd, s | Rounds with an election or a failed call |")

@@ -20,7 +20,7 @@ def number(value: float | None) -> str:
     return f"{value:,.0f}" if value >= 99.95 else f"{value:#.3g}"
 
 
-def _ratios(ratios: Iterable[float | None]) -> str:
+def format_ratios(ratios: Iterable[float | None]) -> str:
     return " / ".join("n/a" if ratio is None else f"{ratio:.2f}" for ratio in ratios)
 
 
@@ -34,37 +34,40 @@ def table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return "\n".join([head, "|---|" + "--:|" * (len(header) - 1), *body])
 
 
-def _throughput_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
+def throughput_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
+    """Return the table of the workloads of etcd's benchmark program, with their geometric means."""
     servers = [OURS, *baselines]
     lines = [
-        [row.title, _ratios(map(row.ratio, baselines))]
+        [row.title, format_ratios(map(row.ratio, baselines))]
         + [" / ".join(number(row.median(server, figure)) for server in servers) for figure in _FIGURES]
         for row in rows
     ]
     means = {f"Geometric mean of {len(rows)}": rows}
     if 0 < len(others := [row for row in rows if row.name != OUTLIER]) < len(rows):
-        means[f"The same without `{OUTLIER}`"] = others
+        means["The same without the mixed workload"] = others
     for title, chosen in means.items():
-        lines.append([title, _ratios(_mean(chosen, name) for name in baselines), *[""] * len(_FIGURES)])
+        lines.append([title, format_ratios(_mean(chosen, name) for name in baselines), *[""] * len(_FIGURES)])
     return f"Cells give {' / '.join(servers)}.\n\n" + table(["Workload", "Ratio", *_FIGURES.values()], lines)
 
 
 def _comparison_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
     servers = [OURS, *baselines]
     lines = (
-        [f"{row.title}, {row.unit}", f"`{row.name}`", _ratios(map(row.ratio, baselines))]
+        [f"{row.title}, {row.unit}", f"`{row.name}`", format_ratios(map(row.ratio, baselines))]
         + [number(row.median(server)) for server in servers]
         for row in rows
     )
     return table(["Measurement", "`--rows`", "Ratio", *servers], lines)
 
 
-def _variant_table(heading: str, rows: Sequence[Result]) -> str:
+def variant_table(heading: str, rows: Sequence[Result]) -> str:
+    """Return a table with a line for each variant, such as a backend, and a column for each row."""
     lines = ([name, *(number(row.median(name)) for row in rows)] for name in rows[0].samples)
     return table([heading, *(f"{row.title}, {row.unit}" for row in rows)], lines)
 
 
-def _notes(results: Results) -> Iterator[str]:
+def notes(results: Results) -> Iterator[str]:
+    """Describe each row that is invalid or incomplete, and each group that was aborted."""
     for row in results.rows:
         for name, samples in row.samples.items():
             if name in row.problems:
@@ -81,13 +84,13 @@ def markdown(results: Results) -> str:
         "Figures are medians, and each ratio is that of two medians. Above 1, twistedetcd is better.",
     ]
     if rows := [row for row in results.rows if row.group == GO_CLIENT]:
-        parts.append(_throughput_table(rows, results.baselines))
+        parts.append(throughput_table(rows, results.baselines))
     if rows := [row for row in results.rows if row.group not in (GO_CLIENT, BACKENDS, CLIENTS)]:
         parts.append(_comparison_table(rows, results.baselines))
     for group, heading in ((BACKENDS, "Backend"), (CLIENTS, "Client")):
         if rows := [row for row in results.rows if row.group == group]:
-            parts.append(_variant_table(heading, rows))
-    return "\n\n".join([*parts, "\n".join(_notes(results))]).strip()
+            parts.append(variant_table(heading, rows))
+    return "\n\n".join([*parts, "\n".join(notes(results))]).strip()
 
 
 if __name__ == "__main__":

@@ -68,6 +68,12 @@ class Results:
         partial.write_text(json.dumps(asdict(self), indent=1, ensure_ascii=False) + "\n")
         partial.replace(path)
 
+    @classmethod
+    def load(cls, path: Path) -> Results:
+        """Read a file that `save` wrote."""
+        saved = json.loads(path.read_text())
+        return cls(**{**saved, "rows": [Result(**row) for row in saved["rows"]]})
+
 
 def from_command_line(parser: argparse.ArgumentParser, arguments: Sequence[str] | None = None) -> Results:
     """Read the results that a command line names, with only the baselines that it selects."""
@@ -75,8 +81,7 @@ def from_command_line(parser: argparse.ArgumentParser, arguments: Sequence[str] 
     parser.add_argument("--baselines", metavar="NAMES", help="comma-separated, as in 3.6.17,before (all)")
     options = parser.parse_args(arguments)
     try:
-        saved = json.loads(options.report.read_text())
-        results = Results(**{**saved, "rows": [Result(**row) for row in saved["rows"]]})
+        results = Results.load(options.report)
     except (OSError, ValueError, TypeError, KeyError) as error:
         parser.error(f"cannot read {options.report} as a --json file of this release: {error}")
     if options.baselines:

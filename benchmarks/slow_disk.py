@@ -20,6 +20,7 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 from benchmarks.client import messages
 from benchmarks.client.blocking import Client
@@ -49,6 +50,26 @@ PROBES = {
 }
 
 
+class Latency(NamedTuple):
+    """What the client of one probe saw."""
+
+    median_ms: float
+    worst_ms: float
+    failed_count: int
+
+    def __str__(self) -> str:
+        failures = f" ({self.failed_count} failed)" if self.failed_count else ""
+        return f"{self.median_ms:.2f}; {self.worst_ms:,.0f}{failures}"
+
+
+class Outcome(NamedTuple):
+    """The figures of one server. ``latencies`` has the order of `PROBES`."""
+
+    puts_per_second: float
+    has_new_leader: bool
+    latencies: list[Latency]
+
+
 def slowed(program: Program, disk: str) -> Program:
     """Return a program whose fsyncs are delayed. With ``-D`` the server, not strace, is the child process."""
     strace = ["strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.devnull, "-e", "signal=none"]
@@ -56,8 +77,8 @@ def slowed(program: Program, disk: str) -> Program:
     return replace(program, argv=lambda member_config: [*strace, *program.argv(member_config)])
 
 
-def _probe(port: int, end: float, probe: tuple[bytes, bytes]) -> str:
-    """Repeat a request until ``end``; return its median and worst latency, and the number of failures."""
+def _probe(port: int, end: float, probe: tuple[bytes, bytes]) -> Latency:
+    """Repeat a request until ``end``."""
     times: list[float] = []
     failed = 0
     with closing(Client(port)) as client:
@@ -68,7 +89,7 @@ def _probe(port: int, end: float, probe: tuple[bytes, bytes]) -> str:
                 failed += 1
             times.append(1000 * (time.monotonic() - started))
             time.sleep(PAUSE_SECONDS)
-    return f"{median(times):.2f}; {max(times):,.0f}" + (f" ({failed} failed)" if failed else "")
+    return Latency(median(times), max(times), failed)
 
 
 def _revision(server: Server) -> int:
@@ -77,8 +98,8 @@ def _revision(server: Server) -> int:
     return messages.revision_of(server.client.call(path, request))
 
 
-def measure(program: Program, members: int, warm_up: float, seconds: float) -> list[str]:
-    """Return the table cells for one server: puts per second, then the latency of each probe."""
+def measure(program: Program, members: int, warm_up: float, seconds: float) -> Outcome:
+    """Run the writers and the probes on a new member or cluster."""
     with TemporaryDirectory(prefix="twistedetcd-bench-") as name, ChildProcesses() as children:
         server = (start if members == 1 else start_cluster)(children, program, Path(name))
         server.client.call(GRANT, messages.grant(LEASE))
@@ -89,9 +110,9 @@ def measure(program: Program, members: int, warm_up: float, seconds: float) -> l
         time.sleep(warm_up)
         revision, started = _revision(server), time.monotonic()
         with ThreadPoolExecutor(len(PROBES)) as threads:
-            cells = list(threads.map(partial(_probe, server.port, started + seconds), PROBES.values()))
+            latencies = list(threads.map(partial(_probe, server.port, started + seconds), PROBES.values()))
         rate = (_revision(server) - revision) / (time.monotonic() - started)
-        return [f"{rate:,.0f}" + (" (new leader)" if server.leader_term() is None else ""), *cells]
+        return Outcome(rate, server.leader_term() is None, latencies)
 
 
 def main() -> None:
@@ -107,7 +128,9 @@ def main() -> None:
     print(f"| Members | fsync | Server | Puts/s | {' | '.join(PROBES)} |\n|--:|---|---|--:|--:|--:|--:|")
     for members, disk, program in product((1, 3), options.disks, programs):
         warm_up = STALL_WARM_UP_SECONDS if disk == "stalls" else WARM_UP_SECONDS
-        cells = measure(slowed(program, disk), members, warm_up, options.seconds)
+        outcome = measure(slowed(program, disk), members, warm_up, options.seconds)
+        rate = f"{outcome.puts_per_second:,.0f}" + (" (new leader)" if outcome.has_new_leader else "")
+        cells = [rate, *map(str, outcome.latencies)]
         print(f"| {members} | {disk} | {program.name} | {' | '.join(cells)} |", flush=True)
 
 
