@@ -78,6 +78,10 @@ class OptionalCapabilityTests(SuiteCase):
         with altered(PeerConnection, "find_refusal", swap):
             self.assert_skips("lost_data", "can vote again")
 
+    def test_transport_that_raises_when_it_refuses_a_peer_skips(self):
+        with altered(FramedTransport, "log_refusal", lambda real, member, reason: 1 / ("lost" not in reason)):
+            self.assert_skips("lost_data", "can vote again: ZeroDivisionError")
+
     def test_transport_that_does_not_report_a_closed_connection_skips(self):
         with altered(FramedTransport, "on_connection_lost", lambda real, member: None):
             self.assert_skips("lost_proposals", "delay later ones")

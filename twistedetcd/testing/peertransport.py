@@ -12,8 +12,9 @@ Mix it into a trial test case, and name your factory::
 The suite opens each transport with a member's `twistedetcd.config.Config`, whose peer URL is
 ``http://127.0.0.1:PORT``, and with a simulated reactor.  That reactor has ``seconds``, ``callLater``,
 ``listenTCP``, ``connectTCP``, ``listenUNIX`` and ``connectUNIX``, and works with Twisted's endpoints for
-them.  It has no threads, datagrams or file descriptors.  Its partitions are silent: a connection stays open
-and carries nothing, so your transport needs a timeout to notice.
+them.  It has no threads, datagrams, file descriptors or half-closed connections.  Its partitions are silent:
+a connection stays open and carries nothing, so your transport needs a timeout to notice.  Give that reactor
+to whatever would otherwise use the global one, such as the ``clock`` of a ``LoopingCall``.
 
 If your transport needs anything else, bring your own network.  Instead of setting ``factory``, override
 `PeerTransportKit.make`, ``urls``, ``advance``, ``disconnect``, ``reconnect``, ``stall``, ``go_on`` and
@@ -337,8 +338,6 @@ class PeerTransportKit(_TestCaseBase):
             servers.append(_Recorder())
             return servers[-1]
 
-        self.__restart(RecordingReceiver(TWO, CLUSTER_ID), Factory.forProtocol(accept))
-
         def exchange(request: bytes, response: bytes) -> None:
             servers.clear()
             client = self.__dial(network, self.urls(TWO)[0])
@@ -354,6 +353,7 @@ class PeerTransportKit(_TestCaseBase):
                 self.advance(STEP_SECONDS)
 
         with optional(f"without HTTP on the peer URLs, {_CANNOT_JOIN}"):
+            self.__restart(RecordingReceiver(TWO, CLUSTER_ID), Factory.forProtocol(accept))
             for method in (b"GET", b"POST"):
                 exchange(method + b" /members HTTP/1.1\r\nHost: peer\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n")
 

@@ -41,8 +41,9 @@ def _naming_rule(test: Callable[[Any], None]) -> Callable[[Any], None]:
 
 @contextmanager
 def optional(lack: str) -> Iterator[None]:
-    """Turn a failed assertion into a skip, whose reason begins with what the plugin's users will lack."""
+    """Turn any exception into a skip, whose reason begins with what the plugin's users will lack."""
     try:
         yield
-    except AssertionError as error:
-        raise SkipTest(f"{lack}: {error}") from error
+    except Exception as error:
+        cause = str(error) if isinstance(error, AssertionError) else repr(error)
+        raise SkipTest(f"{lack}: {cause}") from error
