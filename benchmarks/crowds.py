@@ -264,6 +264,7 @@ class Outcome(NamedTuple):
 
     longest_put_seconds: float
     crowd_seconds: float
+    """Infinite if one of the crowd's calls failed, because the rest of the crowd is then not awaited."""
     was_disturbed: bool
     """Whether there was an election, or a call failed that was not part of a flood of logins or writes."""
     figure: float | None
@@ -309,7 +310,7 @@ def measure(program: Program, case: Case) -> Outcome:
             figure = act()
         except CallError:
             has_crowd_failed = True
-        crowd_seconds = time.monotonic() - began
+        crowd_seconds = inf if has_crowd_failed else time.monotonic() - began
         time.sleep(AFTERMATH_SECONDS)
         ended.set()
         longest_seconds, has_put_failed = bystander.result()

@@ -19,7 +19,7 @@ LEVEL_RATIO = 1.05
 
 def _cell(value: float, is_whole: bool) -> str:
     if value == inf:
-        return "timed out"
+        return "did not finish"
     return f"{value:,g}" if is_whole or not value else report.number(value)
 
 
@@ -204,6 +204,7 @@ _LARGE_STORE = {
     "Slowest write while it joins, ms": "store-new-member:slowest_write_ms",
     "Replacing one of three members, s": "store-replacement",
     "Slowest write during the replacement, ms": "store-replacement:slowest_write_ms",
+    "Growth of the leader's heap during the replacement, MiB": "store-replacement:heap_growth_mib",
     "The replacement's peak disk use, as a multiple of its store": "store-replacement:receiver_disk_ratio",
 }
 _UNTIMED_CROWDS = ("crowd-close", "crowd-login")  # The server cannot change how long they take.

@@ -221,4 +221,4 @@ class TableTests(SynchronousTestCase):
         self.assertIn("without TLS | 3.00 | 2.00 | twistedetcd |", text)
 
     def test_recovery_beyond_the_limit_is_not_given_as_a_number(self):
-        self.assertEqual("timed out / 0", fake_figures(1, inf, 0).pair("crowd-flood8:figure"))
+        self.assertEqual("did not finish / 0", fake_figures(1, inf, 0).pair("crowd-flood8:figure"))
