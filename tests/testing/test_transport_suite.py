@@ -1,8 +1,10 @@
 """`PeerTransportKit` on its simulated network: what it fails, what it skips, and what it must accept."""
 
+import io
 import unittest
 from unittest import mock
 
+from twisted.trial.reporter import Reporter
 from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd_parts.framed import FramedPeersFactory, FramedTransport, PeerConnection, SnapshotConnection
 from twistedetcd_parts.frames import Connection, Kind
@@ -110,6 +112,21 @@ class RuleTests(SuiteCase):
     def test_exception_of_the_transport_names_the_rule(self):
         with altered(FramedTransport, "send", lambda real, messages: messages[len(messages)]):
             self.assertRegex(problems(run("order")), "IndexError.*\nRule: Messages must arrive")
+
+    def test_trial_prints_the_rule_for_an_exception_that_formats_its_own_text(self):
+        suite = type("Suite", (PeerTransportKit, SynchronousTestCase), {"factory": FramedPeersFactory()})
+        for error in (KeyError(5), OSError(5, "unreadable")):
+
+            def send_wrongly(real, messages, error=error):
+                raise error
+
+            output = io.StringIO()
+            reporter = Reporter(output)
+            with altered(FramedTransport, "send", send_wrongly):
+                suite("test_order").run(reporter)
+            reporter.done()
+            self.assertRegex(output.getvalue(), rf"{type(error).__name__}.*\nRule: Messages must arrive")
+            self.assertIn("in send_wrongly", output.getvalue())
 
     def test_transport_that_closes_connections_for_new_urls_fails(self):
         def reconnect(real, member, urls):

@@ -29,12 +29,13 @@ def _naming_rule(test: Callable[[Any], None]) -> Callable[[Any], None]:
         except SkipTest:
             raise
         except Exception as error:
-            # Trial does not print notes, so extend the message wherever that is plain text.
+            # Trial does not print notes, so the rule must be part of the message.
             if error.args in ((), (str(error),)):
                 error.args = (f"{error}\nRule: {rule}",)
-            else:
-                error.add_note(f"Rule: {rule}")
-            raise
+                raise
+            # This exception formats its own text, as a KeyError does.
+            failure = AssertionError(f"{type(error).__name__}: {error}\nRule: {rule}")
+            raise failure.with_traceback(error.__traceback__) from error
 
     return run
 
