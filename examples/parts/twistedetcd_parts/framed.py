@@ -282,7 +282,10 @@ class FramedTransport:
         endpoint = TCP4ClientEndpoint(self.reactor, url.hostname or "", url.port or 0, DIAL_SECONDS)
         dial = self._dials[connection] = endpoint.connect(factory)
         dial.addErrback(self._on_dial_failed, connection)
-        dial.addBoth(lambda _: self._dials.pop(connection) and None)
+        dial.addBoth(self._forget_dial, connection)
+
+    def _forget_dial(self, result: object, connection: PeerConnection) -> None:
+        del self._dials[connection]
 
     def _on_dial_failed(self, failure: Failure, connection: PeerConnection) -> None:
         self.log_refusal(connection.peer, failure.getErrorMessage())
