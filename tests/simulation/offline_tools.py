@@ -1,12 +1,13 @@
 """Lets ``recover`` and the restore commands of ``twistedetcdutl`` write to a simulated machine's disk."""
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from twistedetcd.cli.utl import backups, recover, restore
+from twistedetcd.cli.utl.handlers import maintenance
 from twistedetcd.cli.utl.members import StagedDataDirectory, offline_wal_options
 from twistedetcd.config import parse
 from twistedetcd.files.data_directory import DataDirectory
@@ -26,6 +27,7 @@ def using_disk_of(machine):
     with (
         patch.object(backups, "stage_member_data_dir", partial(_stage, machine)),
         patch.object(restore, "stage_member_data_dir", partial(_stage, machine)),
+        patch.object(maintenance, "holding_data_directories", nullcontext),  # A simulated disk has no flock.
         patch.object(recover, "read_surviving_member", partial(_describe_survivor, machine)),
         patch.object(recover, "require_twistedetcd_store", lambda path: (None, SimpleNamespace(name=""))),
         patch.object(recover, "open_member_data_dir", partial(_open, machine)),
