@@ -1,14 +1,21 @@
 """A member finds the internal features of a plugin by their names, and works without them."""
 
 from types import SimpleNamespace
+from typing import Generic, TypeVar
 from unittest.mock import Mock, call
 
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd import plugin_features
+from twistedetcd.backends.lmdb import LMDBBackend
+from twistedetcd.config import Config
 from twistedetcd.config.plugins import is_durable
 from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
+from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.plugin_features import close_for_deletion, has_feature
+from twistedetcd.wal.log import SegmentedWAL
 
 ATTRIBUTE_BY_FEATURE = {
     plugin_features.PreallocatingWAL: "stop_preallocating",
@@ -58,3 +65,29 @@ class FeatureTests(SynchronousTestCase):
     def test_backend_is_durable_unless_its_factory_says_otherwise(self):
         self.assertTrue(is_durable(object()))
         self.assertFalse(is_durable(SimpleNamespace(durable=False)))
+
+
+class SubclassTests(SynchronousTestCase):
+    """The features restrict no subclass of a built-in plugin."""
+
+    bases = (LMDBBackend, SegmentedWAL, RaftHTTPTransport, TCPNetwork, *ATTRIBUTE_BY_FEATURE)
+
+    def test_subclass_may_have_its_own_metaclass(self):
+        class Registering(type):
+            pass
+
+        for base in self.bases:
+            self.assertIs(Registering, type(Registering("Plugin", (base,), {})))
+
+    def test_subclass_may_name_generic_first(self):
+        for base in self.bases:
+
+            class Plugin(Generic[TypeVar("T")], base):
+                pass
+
+            self.assertIs(Plugin, Plugin[int].__origin__)
+
+    def test_network_may_record_a_mismatch_that_it_has_found_itself(self):
+        network = TCPNetwork(Config.from_options(data_dir=self.mktemp()), Clock())
+        network.mismatched_peer_address = "10.0.0.2:4000"
+        self.assertEqual("10.0.0.2:4000", plugin_features.mismatched_peer_address_of(network))

@@ -12,9 +12,15 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cache
 from inspect import get_annotations
-from typing import Protocol, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, TypeGuard, TypeVar
 
 from twisted.internet.interfaces import IListeningPort
+
+if TYPE_CHECKING:
+    from typing import Protocol
+else:
+    # A real protocol would deny the subclasses of a built-in plugin their own metaclass or order of bases.
+    Protocol = object
 
 _FeatureT = TypeVar("_FeatureT")
 
