@@ -14,6 +14,7 @@ from tests.tiers import extended
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberRemovedError
 from twistedetcd.testing.peertransport import PeerTransportKit
+from twistedetcd.testing.transport_host import TransportHost
 
 
 def run(*rules, factory=FramedPeersFactory):
@@ -177,3 +178,17 @@ class RuleTests(SuiteCase):
         result = unittest.TestResult()
         type("Suite", (PeerTransportKit, Settings, SynchronousTestCase), {})("test_order").run(result)
         self.assertEqual("", problems(result))
+
+    def test_own_network_may_be_assigned_in_set_up(self):
+        class Suite(PeerTransportKit, SynchronousTestCase):
+            def setUp(self):
+                host = TransportHost(FramedPeersFactory(), {})
+                self.make = host.open
+                self.urls = lambda member: [host.url(member)]
+                self.advance = host.network.clock.advance
+                super().setUp()
+
+        result = unittest.TestResult()
+        for name in ("test_peer_network", "test_http"):
+            Suite(name).run(result)
+        self.assertEqual(("", 2), (problems(result), len(result.skipped)))

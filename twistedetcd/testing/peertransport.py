@@ -177,7 +177,8 @@ class PeerTransportKit(_TestCaseBase):
 
         See `twistedetcd.interfaces.IPeerNetworkFactory`.  With ``None``, the tests that need it are skipped.
         """
-        is_simulated = type(self).advance is PeerTransportKit.advance
+        # A test case may also replace the method with an attribute, such as its clock's ``advance``.
+        is_simulated = getattr(self.advance, "__func__", None) is PeerTransportKit.advance
         return self.__host.peer_network(member) if is_simulated else None
 
     # Helpers.
