@@ -50,6 +50,10 @@ class DirectoryLockTests(SynchronousTestCase):
         self.held_lock()
         self.assertEqual(0o700, os.stat(self.path).st_mode & 0o777)
 
+    def test_path_of_a_missing_directory_may_end_with_a_dot(self):
+        self.new_lock(os.path.join(self.path, os.curdir)).acquire(create=True)
+        self.assertTrue(is_locked(self.path))
+
     def test_close_removes_only_an_empty_directory_that_the_lock_has_created(self):
         self.held_lock().close()
         self.assertFalse(os.path.exists(self.path))

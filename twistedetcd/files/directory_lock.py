@@ -13,6 +13,7 @@ from __future__ import annotations
 import fcntl
 import os
 from contextlib import suppress
+from pathlib import Path
 
 from twistedetcd.errors import MemberError
 from twistedetcd.files.directories import make_directory
@@ -39,7 +40,7 @@ class DirectoryLock:
     """
 
     def __init__(self, path: str, files: IFiles = LOCAL_FILES) -> None:
-        self._path = path or os.curdir
+        self._path = str(Path(path))  # This drops a final "/.", with which no directory can be created.
         self._files = files
         self._status: os.stat_result | None = None
         """Identifies the directory that `acquire` has locked, or has found to be not lockable."""
