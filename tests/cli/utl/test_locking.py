@@ -143,6 +143,13 @@ class LockingTests(UtlCase):
             f'data-dir "{self.directory}" not empty or could not be read', self.run_expecting_error(*line)
         )
 
+    def test_restore_onto_a_file_says_not_empty_as_etcdutl_does(self):
+        target = Path(self.paths["target"])
+        target.write_text("kept")
+        error = self.run_expecting_error("snapshot", "restore", self.snapshot_path, f"--data-dir={target}")
+        self.assertEqual(f'data-dir "{target}" not empty or could not be read', error)
+        self.assertEqual("kept", target.read_text())
+
     def test_recovery_accepts_one_directory_under_two_names(self):
         self.run_successfully("recover", self.directory, f"{self.directory}/", "--yes")
 
