@@ -45,7 +45,12 @@ REQUIRED_FLAGS = {
     **{key: {cert: "c"} for cert, key in KEY_FLAG_BY_CERT_FLAG.items()},
     "restore-if-empty": {"backup-to": "a"},
     "backup-key-file": {"backup-to": "a"},
-    "client-cert-auth": {"trusted-ca-file": "a"},
+    "client-cert-auth": {
+        "trusted-ca-file": "a",
+        "cert-file": "c",
+        "key-file": "k",
+        "listen-client-http-urls": "https://127.0.0.1:1",
+    },
     "peer-client-cert-auth": {"peer-trusted-ca-file": "a"},
     "client-crl-file": {"trusted-ca-file": "a"},
     "peer-crl-file": {"peer-trusted-ca-file": "a"},

@@ -1,14 +1,18 @@
 """``--root-password-file`` gives a usable password or an error, and is never ignored."""
 
+from dataclasses import replace
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.config.support import parsed
 from twistedetcd.config import Config, parse
-from twistedetcd.config.root_password import with_root_password
+from twistedetcd.config.root_password import find_open_peer_urls, with_root_password
 from twistedetcd.errors import ConfigError
 
 VARIABLE = "ETCD_ROOT_PASSWORD_FILE"
+PRIVATE_FLAG = "--peer-network-is-private"
+PRIVATE_VARIABLE = "ETCD_PEER_NETWORK_IS_PRIVATE"
 
 
 class FileTests(SynchronousTestCase):
@@ -68,3 +72,79 @@ class SettingTests(SynchronousTestCase):
         self.assertEqual(
             f"unrecognized environment variable ETCD_ROOT_PASSWORD; did you mean {VARIABLE}?", warning
         )
+
+
+class OpenPeerPortTests(SynchronousTestCase):
+    def test_peer_url_is_open_if_another_host_can_use_it_without_a_certificate(self) -> None:
+        certificate = ("--peer-cert-file=c", "--peer-key-file=k")
+        ca = "--peer-trusted-ca-file=t"
+        http, https = "http://10.0.0.1:2380", "https://10.0.0.1:2381"
+        for urls, flags, expected in (
+            ("http://localhost:2380", [], []),
+            ("http://LOCALHOST:2380", [], []),
+            ("http://127.0.0.1:2380,http://127.8.9.10:2380", [], []),
+            ("http://[::1]:2380", [], []),
+            ("http://[::ffff:127.0.0.1]:2380", [], []),
+            ("https://127.0.0.1:2380", ["--peer-auto-tls"], []),
+            # Only the listener decides who can connect.
+            ("http://localhost:2380", [f"--initial-advertise-peer-urls={http}"], []),
+            ("http://0.0.0.0:2380", [], ["http://0.0.0.0:2380"]),
+            ("http://[::]:2380", [], ["http://[::]:2380"]),
+            ("http://[fd00::1]:2380", [], ["http://[fd00::1]:2380"]),
+            ("http://[::ffff:10.0.0.1]:2380", [], ["http://[::ffff:10.0.0.1]:2380"]),
+            (f"http://127.0.0.1:2380,{http}", [], [http]),
+            ("unix://peer:2380,unix:///run/peer", [], []),
+            ("unixs://peer:2380", ["--peer-auto-tls"], []),
+            (https, certificate, [https]),
+            (https, ["--peer-auto-tls"], [https]),
+            (https, [*certificate, "--trusted-ca-file=t"], [https]),
+            (https, [*certificate, ca], []),
+            (https, [*certificate, ca, "--peer-client-cert-auth"], []),
+            (https, [*certificate, ca, "--peer-auto-tls"], []),  # The given certificate prevails.
+            (http, [ca], [http]),
+            (f"{http},{https}", [*certificate, ca, "--peer-client-cert-auth"], [http]),
+            (http, ["--peer-transport=none"], []),
+            (http, ["--peer-transport=none:"], []),
+            (http, ["--peer-transport=tcp"], [http]),
+            (http, ["--peer-transport=plugin:option=none"], [http]),
+            (https, ["--peer-transport=plugin", *certificate, ca], []),
+            (http, [PRIVATE_FLAG], []),
+            (http, [f"{PRIVATE_FLAG}=false"], [http]),
+        ):
+            config = parsed(f"--listen-peer-urls={urls}", *flags)
+            self.assertEqual(expected, find_open_peer_urls(config), (urls, flags))
+
+    def test_only_a_member_with_a_password_is_refused_and_the_message_names_both_remedies(self) -> None:
+        config = Config.from_options(address="a:2380", peers="a:2380,b:2380,c:2380")
+        self.assertEqual(config, with_root_password(config))
+        # The container image passes the password itself.
+        for with_password in (replace(config, root_password_file="p"), replace(config, root_password="p")):
+            message = str(self.assertRaises(ConfigError, with_root_password, with_password))
+            for text in ("http://0.0.0.0:2380", "--peer-trusted-ca-file", PRIVATE_FLAG, PRIVATE_VARIABLE):
+                self.assertIn(text, message)
+
+    def test_private_network_is_declared_in_every_way_and_also_beside_a_configuration_file(self) -> None:
+        for config in (
+            parsed(PRIVATE_FLAG),
+            parsed(environment={PRIVATE_VARIABLE: "true"}),
+            parsed(file="peer-network-is-private: true"),
+            parsed(PRIVATE_FLAG, file="name: a"),
+            parsed(environment={PRIVATE_VARIABLE: "true"}, file="name: a"),
+            Config.from_options(peer_network_is_private=True),
+        ):
+            self.assertEqual((True, ()), (config.peer_network_is_private, config.warnings))
+
+    def test_empty_variable_declares_nothing_and_the_configuration_file_prevails(self) -> None:
+        for config in (
+            parsed(environment={PRIVATE_VARIABLE: ""}),
+            parsed(environment={PRIVATE_VARIABLE: ""}, file="name: a"),
+            parsed(PRIVATE_FLAG, file="peer-network-is-private: false"),
+        ):
+            self.assertFalse(config.peer_network_is_private)
+
+    def test_options_that_apply_beside_a_configuration_file_are_not_reported_as_ignored(self) -> None:
+        path = Path(self.mktemp())
+        path.write_text("name: a")
+        config = Config.from_options(config_file=path, root_password_file="p", peer_network_is_private=True)
+        self.assertEqual(("p", True), (config.root_password_file, config.peer_network_is_private))
+        self.assertEqual((), config.warnings)

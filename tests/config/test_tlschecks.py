@@ -17,6 +17,7 @@ class FilesTests(ConfigErrorCase):
     def test_config_file_has_separate_client_and_peer_tls_sections(self) -> None:
         config = parsed(
             file="""
+            listen-client-urls: https://127.0.0.1:1
             client-transport-security:
               {cert-file: c, key-file: k, client-cert-auth: true, trusted-ca-file: t, allowed-hostname: [h]}
             peer-transport-security: {cert-file: pc, key-file: pk, trusted-ca-file: pt, allowed-cn: [a, b]}
@@ -103,7 +104,11 @@ class FilesTests(ConfigErrorCase):
                 "http://localhost:2379: scheme is http or unix while --client-cert-auth is enabled; "
                 "ignoring client cert auth for this URL",
             ),
-            parsed(*FILES, "--client-cert-auth", "--trusted-ca-file=t").warnings,
+            parsed(
+                "--listen-client-urls=http://localhost:2379,https://127.0.0.1:1",
+                "--advertise-client-urls=https://a:1",
+                *(*FILES, "--client-cert-auth", "--trusted-ca-file=t"),
+            ).warnings,
         )
         self.assertEqual(
             (
@@ -140,6 +145,27 @@ class CertificateVerificationTests(ConfigErrorCase):
                 f"{flag.partition('=')[0]} needs --peer-trusted-ca-file to verify certificates",
             )
             parsed(*PEER, *PEER_FILES, flag, "--peer-trusted-ca-file=t")
+
+    def test_client_cert_auth_needs_a_client_url_with_tls(self) -> None:
+        flags = (*FILES, "--client-cert-auth", "--trusted-ca-file=t", "--advertise-client-urls=https://a:1")
+        for urls in (
+            [],
+            ["--listen-client-urls=http://0.0.0.0:1,unix://socket:1"],
+            ["--listen-client-http-urls=http://127.0.0.1:2"],
+            ["--listen-metrics-urls=https://127.0.0.1:3"],  # It serves no keys.
+        ):
+            self.assert_config_error(
+                [*flags, *urls],
+                "--client-cert-auth would not keep any client out, because no client URL uses TLS; "
+                "change --listen-client-urls to https, or remove --client-cert-auth",
+            )
+        for url in (
+            "--listen-client-urls=https://127.0.0.1:1",
+            "--listen-client-urls=unixs://socket:1",
+            "--listen-client-urls=http://127.0.0.1:1,https://10.0.0.1:1",
+            "--listen-client-http-urls=https://127.0.0.1:2",
+        ):
+            self.assertTrue(parsed(*flags, url).client_cert_auth)
 
     def test_allowed_common_names_and_hostnames_are_mutually_exclusive(self) -> None:
         self.assert_config_error(

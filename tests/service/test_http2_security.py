@@ -36,7 +36,7 @@ class SecurityTests(ServiceCase):
             cert_file=cert_file,
             key_file=key_file,
             trusted_ca_file=self.authority.ca_file,
-            client_cert_auth=True,
+            client_cert_auth=scheme == "https",
             root_password_file=root / "password",
             bcrypt_cost=4,
             host_whitelist="listed.test",

@@ -94,8 +94,8 @@ class Options(TypedDict, total=False):
     peer_skip_client_san_verification: bool
     """
     Accept peers whose source address does not match their certificate's subject alternative names
-    (SANs). If unset, such peers are rejected. But if a member's data directory was restored, or was
-    created by a release without this check, the member accepts such peers and logs a warning.
+    (SANs). If unset, such peers are rejected. But if a member's data directory was created or restored
+    by a release without this check, the member accepts such peers and logs a warning.
     """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
@@ -104,6 +104,7 @@ class Options(TypedDict, total=False):
     auth_token: str
     auth_token_ttl: int
     root_password_file: str | PathLike[str]
+    peer_network_is_private: bool
     bcrypt_cost: int
     user_requests_per_second: int
     audit_log: str | PathLike[str]

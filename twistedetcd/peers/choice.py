@@ -10,6 +10,7 @@ from twisted.plugin import IPlugin
 from zope.interface import directlyProvides, implementer, providedBy
 
 from twistedetcd.config import Config
+from twistedetcd.config.flagtable import NO_TRANSPORT
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import ConfigError, TimeoutError
 from twistedetcd.interfaces import (
@@ -23,8 +24,6 @@ from twistedetcd.interfaces import (
 from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.raft.types import Message
-
-NO_TRANSPORT = "none"
 
 
 @implementer(IPeerTransport)
