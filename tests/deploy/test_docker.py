@@ -96,8 +96,8 @@ class DockerTests(DockerCase):
         self.assertEqual(before, self.voters())
 
     def test_uncommented_root_password_is_required_on_every_member(self) -> None:
-        text, count = re.subn(r"# (?=secrets:|ETCD_ROOT_PASSWORD_FILE:)", "", COMPOSE_FILE)
-        self.assertEqual(3, count)
+        text, count = re.subn(r"# (?=secrets:|ETCD_\w+:)", "", COMPOSE_FILE)
+        self.assertEqual(4, count)
         self.write_compose_file(text)
         self.shell("echo hunter2 > deploy/root-password", "chmod 644 deploy/root-password")
         self.compose("up --wait")

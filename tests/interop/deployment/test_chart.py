@@ -18,6 +18,8 @@ from tests.interop.servers import run
 from tests.tiers import if_long
 from twistedetcd import __version__
 from twistedetcd.cluster.member import Member
+from twistedetcd.config import parse
+from twistedetcd.config.root_password import find_open_peer_urls
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.server.auto.absent_seeds import find_absent_seeds
 
@@ -33,12 +35,13 @@ OTHER_VALUES = (
     *("extraVolumes[0].name=keys", "extraVolumes[0].secret.secretName=keys"),
     *("extraVolumeMounts[0].name=keys", "extraVolumeMounts[0].mountPath=/keys"),
     *("serviceAccount.create=true", "serviceAccount.name=s3", "serviceAccount.annotations.role=arn"),
-    "backup.keySecret=backup-keys",
+    *("backup.keySecret=backup-keys", "tls.peerSecret=peer"),
     "topologySpreadConstraints[0].maxSkew=1",
     "topologySpreadConstraints[0].topologyKey=zone",
     "topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule",
 )
 MONITORING = ("podMonitor.enabled=true", "prometheusRule.enabled=true")
+PRIVATE_VARIABLE = "ETCD_PEER_NETWORK_IS_PRIVATE"
 SELECTOR = {"app.kubernetes.io/name": "twistedetcd", "app.kubernetes.io/instance": "etcd"}
 
 
@@ -166,6 +169,23 @@ class ValueTests(SynchronousTestCase):
         [secret] = [one["secret"] for one in pod["volumes"] if one["name"] == name]
         self.assertEqual({"secretName": "root", "items": [{"key": "key", "path": path.name}]}, secret)
         self.assertNotIn("ROOT_PASSWORD", render())
+
+    def test_root_password_needs_peer_tls_or_a_network_policy(self) -> None:
+        password, no_policy = "auth.rootPasswordSecret=root", "networkPolicy.enabled=false"
+        own_variable = (f"extraEnv[0].name={PRIVATE_VARIABLE}", "extraEnv[0].value=true")
+        error = self.assertRaises(AssertionError, render, password, no_policy)
+        self.assertIn("set tls.peerSecret or networkPolicy.enabled=true", str(error))
+        for values, declarations in (
+            ([], 1),
+            (own_variable, 1),  # A server-side apply refuses a second entry.
+            ([no_policy, *own_variable], 1),
+            ([no_policy, "tls.peerSecret=peer"], 0),
+        ):
+            member = container(password, *values)
+            self.assertEqual(declarations, [one["name"] for one in member["env"]].count(PRIVATE_VARIABLE))
+            flags = [flag.replace("$(POD_NAME)", "etcd-0") for flag in member["command"][1:]]
+            environment = {one["name"]: one.get("value", "") for one in member["env"]}
+            self.assertEqual([], find_open_peer_urls(parse(flags, environment, open)), values)
 
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))
@@ -317,7 +337,7 @@ class APIServerTests(SynchronousTestCase):
         self.upgrade()
         self.upgrade("podAnnotations.change=1")  # no pod is ready, so there is no quorum to lose
         self.create_ready_pods("etcd-1", "etcd-2")
-        self.upgrade("podAnnotations.change=1", "networkPolicy.enabled=false")  # restarts nothing
+        self.upgrade("podAnnotations.change=1", "repairRevision=1")  # restarts nothing
         self.assert_refused("not ready: etcd-0;", "podAnnotations.change=2")
         self.assert_refused("set repairRevision=4", "podAnnotations.change=2", "repairRevision=3")
         self.upgrade("podAnnotations.change=2", "repairRevision=4")
