@@ -3,9 +3,13 @@
 import gzip
 import json
 import lzma
+import re
+import subprocess
 from dataclasses import replace
+from pathlib import Path
 
 from tests.client.test_inspection import ALL_KEYS, InspectionCase
+from tests.tiers import extended
 from twistedetcd.client.inspection import DumpError, parse_dump
 from twistedetcd.client.txn import prefix
 from twistedetcd.errors import CompactedError
@@ -39,27 +43,44 @@ class DumpTests(InspectionCase):
                 parse_dump(data), parse_dump(data.decode().replace("\n", "\r\n\r\n").encode(encoding))
             )
 
-    def test_text_that_powershell_decoded_with_a_code_page_is_refused(self):
+    def test_utf16_dump_with_other_text_than_ascii_is_refused(self):
+        """PowerShell decodes a command's output with a code page, so the text may be garbled."""
         self.wait(self.client.put("a", "Größe ☃"))
         data = self.dump(*ALL_KEYS)
-        for code_page in ("cp437", "cp850", "cp866", "cp1252"):
+        for code_page in ("cp437", "cp850", "cp866", "cp1252", "utf-8"):
             error = self.assertRaises(DumpError, parse_dump, data.decode(code_page).encode("utf-16"))
             self.assertIn("PowerShell", str(error))
-        self.assertEqual(parse_dump(data), parse_dump(data.decode().encode("utf-16")))
 
-    def test_reformatted_dump_is_refused_with_advice(self):
+    @extended
+    def test_printed_conversions_of_a_utf16_dump_restore_correct_and_garbled_text(self):
+        self.wait(self.client.put("a", "Größe ☃"))
+        data = self.dump(*ALL_KEYS)
+        directory = Path(self.mktemp())
+        directory.mkdir()
+        for position, code_page in enumerate(("utf-8", "cp437")):
+            saved = data.decode(code_page).replace("\n", "\r\n").encode("utf-16")
+            (directory / "FILE").write_bytes(saved)
+            error = self.assertRaises(DumpError, parse_dump, saved)
+            command = re.findall("`(.*?)`", str(error))[position]
+            subprocess.run(command, shell=True, cwd=directory, check=True)
+            self.assertEqual(parse_dump(data), parse_dump((directory / "NEW").read_bytes()))
+
+    def test_reformatted_dump_is_refused_with_what_a_dump_must_be(self):
         self.wait(self.client.put("a", "Größe"))
         data = self.dump(*ALL_KEYS)
         objects = list(map(json.loads, data.splitlines()))
-        for changed, advice in [
-            ("\n".join(json.dumps(one, indent=2) for one in objects).encode(), "jq -c '.' FILE"),
-            (json.dumps(objects, indent=2).encode(), "jq -c '.[]' FILE"),
-            (gzip.compress(data), "gzip -dc"),
-            (lzma.compress(data), "xz -dc"),
-            (data.decode().encode("cp1252"), "save it as UTF-8"),
-            (b"\x1b[1;39m" + data, "color codes"),
+        for changed in [
+            "\n".join(json.dumps(one, indent=2) for one in objects).encode(),
+            json.dumps(objects, indent=2).encode(),
+            json.dumps(objects).encode(),
+            gzip.compress(data),
+            lzma.compress(data),
+            data.decode().encode("cp1252"),
+            data.decode().encode("utf-16-le"),
+            b"\x1b[1;39m" + data,
         ]:
-            self.assertIn(advice, str(self.assertRaises(DumpError, parse_dump, changed)))
+            error = self.assertRaises(DumpError, parse_dump, changed)
+            self.assertIn("a dump must be plain, uncompressed UTF-8 text", str(error))
 
     def test_error_does_not_pass_control_characters_to_the_terminal(self):
         header, end = self.dump(*ALL_KEYS).splitlines()
