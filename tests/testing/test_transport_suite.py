@@ -6,6 +6,7 @@ from unittest import mock
 
 from twisted.trial.reporter import Reporter
 from twisted.trial.unittest import SynchronousTestCase
+from twistedetcd_parts import framed
 from twistedetcd_parts.framed import FramedPeersFactory, FramedTransport, PeerConnection, SnapshotConnection
 from twistedetcd_parts.frames import Connection, Kind
 
@@ -43,6 +44,11 @@ class SuiteCase(WrongPluginCase):
         self.assertEqual("", problems(result))
         self.assertRegex("".join(text for _, text in result.skipped), reason)
 
+    def assert_rule_fails(self, rule, message):
+        result = run(rule)
+        self.assertEqual([], result.skipped)
+        self.assertRegex(problems(result), message)
+
     def assert_passes(self, *rules):
         result = run(*rules)
         self.assertEqual(("", []), (problems(result), result.skipped))
@@ -62,36 +68,67 @@ class OptionalCapabilityTests(SuiteCase):
             sorted(reason.partition(",")[0] for _, reason in result.skipped),
         )
 
-    def test_transport_that_ignores_the_reason_of_a_check_skips(self):
+    def test_transport_that_ignores_the_reason_of_a_check_fails(self):
         with altered(PeerConnection, "find_refusal", lambda real, hello: real(hello) and ""):
-            self.assert_skips("lost_data", "can vote again: a message arrived")
-            self.assert_skips("separate_restores", "different data: a message arrived")
+            self.assert_rule_fails("lost_data", "a message arrived")
+            self.assert_rule_fails("separate_restores", "a message arrived")
 
-    def test_transport_that_does_not_check_the_connection_of_a_snapshot_skips(self):
+    def test_transport_that_sends_the_identities_but_never_checks_them_fails(self):
+        with altered(PeerConnection, "find_refusal", lambda real, hello: ""):
+            self.assert_rule_fails("lost_data", "a message arrived")
+            self.assert_rule_fails("separate_restores", "a message arrived")
+
+    def test_transport_that_does_not_check_the_connection_of_a_snapshot_fails(self):
         with altered(
             PeerConnection, "find_refusal", lambda real, hello: not hello["snapshot"] and real(hello)
         ):
-            self.assert_skips("lost_data", "a snapshot arrived")
-            self.assert_skips("separate_restores", "a snapshot arrived")
+            self.assert_rule_fails("lost_data", "a snapshot arrived")
+            self.assert_rule_fails("separate_restores", "a snapshot arrived")
 
-    def test_transport_that_swaps_the_directory_identities_skips(self):
+    def test_transport_that_swaps_the_directory_identities_fails(self):
         def swap(real, hello):
             return real({**hello, "directories": hello["directories"][::-1]})
 
         with altered(PeerConnection, "find_refusal", swap):
-            self.assert_skips("lost_data", "can vote again")
+            self.assert_rule_fails("lost_data", "Rule: .*check_directories")
 
-    def test_transport_that_raises_when_it_refuses_a_peer_skips(self):
+    def test_transport_that_raises_when_it_refuses_a_peer_fails(self):
         with altered(FramedTransport, "log_refusal", lambda real, member, reason: 1 / ("lost" not in reason)):
-            self.assert_skips("lost_data", "can vote again: ZeroDivisionError")
+            self.assert_rule_fails("lost_data", "ZeroDivisionError")
 
-    def test_transport_that_does_not_report_a_closed_connection_skips(self):
+    def test_transport_that_uses_only_one_check_skips_only_the_other(self):
+        for interface, skipped, passed in (
+            ("IOriginChecker", "separate_restores", "lost_data"),
+            ("IDirectoryChecker", "lost_data", "separate_restores"),
+        ):
+            with mock.patch.object(framed, interface, lambda receiver, default: default):
+                self.assert_skips(skipped, f"without {interface}")
+                self.assert_passes(passed)
+
+    def test_transport_that_never_reports_lost_proposals_skips(self):
         with altered(FramedTransport, "on_connection_lost", lambda real, member: None):
             self.assert_skips("lost_proposals", "delay later ones")
 
-    def test_transport_that_loses_the_first_byte_of_an_http_request_skips(self):
+    def test_transport_that_reports_lost_proposals_for_the_wrong_member_fails(self):
+        with altered(FramedTransport, "on_connection_lost", lambda real, member: real(member + 1)):
+            self.assert_rule_fails("lost_proposals", "after the peer restarted")
+
+    def test_transport_that_reports_lost_proposals_only_when_it_drops_them_fails(self):
+        def report_dropped(real, messages):
+            transport, peer = real.__self__, messages[0].to
+            if transport.active_since(peer) is None:
+                transport.reactor.callLater(0, transport.receiver.proposals_lost, peer)
+            real(messages)
+
+        with (
+            altered(FramedTransport, "on_connection_lost", lambda real, member: None),
+            altered(FramedTransport, "send", report_dropped),
+        ):
+            self.assert_rule_fails("lost_proposals", "after the peer restarted")
+
+    def test_transport_that_loses_the_first_byte_of_an_http_request_fails(self):
         with altered(Connection, "dataReceived", lambda real, data: real(b"X" if data == b"G" else data)):
-            self.assert_skips("http", "no member can join.*the request")
+            self.assert_rule_fails("http", "waiting for the request")
 
     def test_transport_that_is_not_at_its_peer_url_skips(self):
         class Elsewhere(FramedPeersFactory):
@@ -102,6 +139,7 @@ class OptionalCapabilityTests(SuiteCase):
                 return super().open(config, reactor)
 
         self.assert_skips("peer_network", "without TCP or IPeerNetworkFactory", factory=Elsewhere)
+        self.assert_skips("http", "without TCP or IPeerNetworkFactory", factory=Elsewhere)
 
 
 @extended

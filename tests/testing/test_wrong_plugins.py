@@ -82,9 +82,11 @@ class RealMemberTests(WrongPluginCase):
         reason = self.run_suite("member_joins_and_leaves", peer_transport="plain")
         self.assertRegex(reason, "no member can join.*IHTTPCarrier.*'add a member' failed: m4 exited")
 
-    def test_transport_that_does_not_report_a_removal_skips_the_removal(self):
-        reason = self.run_suite("member_joins_and_leaves", peer_transport="silent-removal", wait_seconds=30)
-        self.assertRegex(reason, "'remove a member' failed: waited .* m4 to exit")
+    def test_transport_that_does_not_report_a_removal_fails_the_removal(self):
+        message = "'remove a member' failed: waited .* m4 to exit"
+        self.assert_fails(
+            PluginKit, "member_joins_and_leaves", message, peer_transport="silent-removal", wait_seconds=30
+        )
 
     def test_wal_that_commits_only_on_close_fails_the_kill(self):
         self.assert_step_fails("kill", wal="commit-on-close")

@@ -21,8 +21,9 @@ If your transport needs anything else, bring your own network.  Instead of setti
 ``make_peer_network``.  The suite never sleeps.  It calls `PeerTransportKit.advance`, which must advance the
 simulated clock and deliver pending bytes.
 
-A failure names its rule.  The test of an optional capability skips if the transport lacks the capability or
-gets it wrong.  **Read the reason of each skip:** it says what your users will lack.
+A failure names its rule.  The test of an optional capability skips if the transport does not use the
+capability at all, and fails if the transport uses it wrongly.  **Read the reason of each skip:** it says what
+your users will lack.
 """
 
 from __future__ import annotations
@@ -39,9 +40,11 @@ from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import Code, EtcdError, MemberError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import (
+    IDirectoryChecker,
     IHTTPCarrier,
     IImage,
     IImageSink,
+    IOriginChecker,
     IPeerTransport,
     IRaftReceiver,
     IRecipientChecker,
@@ -229,14 +232,22 @@ class PeerTransportKit(_TestCaseBase):
             self.fail(f"a member without a transport cannot dial {url}: {error}")
         return connection
 
+    def __skip_unless_dialable(self, network: PeerNetwork) -> None:
+        """TCP is only the default network, so a transport need not listen on it."""
+        if isinstance(network, SimulatedTCPNetwork):
+            with optional(f"without TCP or IPeerNetworkFactory, {_CANNOT_JOIN}"):
+                self.__dial(network, self.urls(TWO)[0]).transport.loseConnection()
+
     def __send_votes(self) -> None:
         self.one.send([Message(MessageType.VOTE, TWO, ONE, 3)])
         self.two.send([Message(MessageType.VOTE, ONE, TWO, 3)])
 
-    def __assert_accepted(self) -> None:
-        """Assert that members ``ONE`` and ``TWO`` exchange messages."""
-        self.at_one.messages.clear()
-        self.at_two.messages.clear()
+    def __connect_checking_members(self, origin: str = "") -> set[object]:
+        """Restart both members with checks that pass, and return the interfaces that their transports use."""
+        one = CheckingReceiver(ONE, CLUSTER_ID, "1" * 32, origin)
+        two = CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, origin)
+        self.__restart(one)
+        self.__restart(two)
 
         def have_votes_arrived() -> bool:
             self.__send_votes()
@@ -244,6 +255,7 @@ class PeerTransportKit(_TestCaseBase):
 
         self.until(have_votes_arrived, "messages between members whose checks return no reason")
         self.advance(1.0)
+        return one.used | two.used
 
     def __assert_refused(self, method: str) -> None:
         """Assert that members ``ONE`` and ``TWO`` exchange no message, RPC or snapshot."""
@@ -317,9 +329,7 @@ class PeerTransportKit(_TestCaseBase):
         dialer, listener = self.make_peer_network(ONE), self.make_peer_network(THREE)
         if dialer is None or listener is None:
             raise SkipTest("override make_peer_network to check that a new member can reach its peers")
-        if isinstance(dialer, SimulatedTCPNetwork):
-            with optional(f"without TCP or IPeerNetworkFactory, {_CANNOT_JOIN}"):
-                self.__dial(dialer, self.urls(TWO)[0]).transport.loseConnection()
+        self.__skip_unless_dialable(dialer)
         ports = listener.listen(Factory.forProtocol(Protocol))
         for url in (*self.urls(TWO), *self.urls(THREE)):
             self.__dial(dialer, url).transport.loseConnection()
@@ -333,6 +343,7 @@ class PeerTransportKit(_TestCaseBase):
             raise SkipTest(f"without IHTTPCarrier, {_CANNOT_JOIN}")
         if (network := self.make_peer_network(THREE)) is None:
             raise SkipTest("override make_peer_network to check that the transport serves HTTP")
+        self.__skip_unless_dialable(network)
         servers: list[_Recorder] = []
 
         def accept() -> _Recorder:
@@ -353,10 +364,9 @@ class PeerTransportKit(_TestCaseBase):
                 client.transport.loseConnection()
                 self.advance(STEP_SECONDS)
 
-        with optional(f"without HTTP on the peer URLs, {_CANNOT_JOIN}"):
-            self.__restart(RecordingReceiver(TWO, CLUSTER_ID), Factory.forProtocol(accept))
-            for method in (b"GET", b"POST"):
-                exchange(method + b" /members HTTP/1.1\r\nHost: peer\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n")
+        self.__restart(RecordingReceiver(TWO, CLUSTER_ID), Factory.forProtocol(accept))
+        for method in (b"GET", b"POST"):
+            exchange(method + b" /members HTTP/1.1\r\nHost: peer\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n")
 
     def test_order(self) -> None:
         """Messages must arrive unchanged, once, and in order."""
@@ -774,34 +784,46 @@ class PeerTransportKit(_TestCaseBase):
 
     def test_lost_data(self) -> None:
         """A transport should exchange nothing with a member that ``check_directories`` refuses."""
-        with optional("without IDirectoryChecker, a member that has lost its data can vote again"):
-            # Each member loses its data once, because either may be the one that dials.
-            for emptied in (ONE, TWO):
-                self.__restart(CheckingReceiver(ONE, CLUSTER_ID, "1" * 32))
-                self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32))
-                self.__assert_accepted()
-                self.__restart(CheckingReceiver(emptied, CLUSTER_ID, "e" * 32))
-                self.__assert_refused("check_directories()")
+        # Each member loses its data once, because either may be the one that dials.
+        for emptied in (ONE, TWO):
+            if IDirectoryChecker not in self.__connect_checking_members():
+                raise SkipTest("without IDirectoryChecker, a member that has lost its data can vote again")
+            self.__restart(CheckingReceiver(emptied, CLUSTER_ID, "e" * 32))
+            self.__assert_refused("check_directories()")
 
     def test_separate_restores(self) -> None:
         """A transport should exchange nothing with a member that ``check_origin`` refuses."""
         first, second = "restored-" + "1" * 16, "restored-" + "2" * 16
-        with optional("without IOriginChecker, members that were restored separately serve different data"):
-            self.__restart(CheckingReceiver(ONE, CLUSTER_ID, "1" * 32, first))
-            self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, first))
-            self.__assert_accepted()
-            self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, second))
-            self.__assert_refused("check_origin()")
+        if IOriginChecker not in self.__connect_checking_members(first):
+            raise SkipTest(
+                "without IOriginChecker, members that were restored separately serve different data"
+            )
+        self.__restart(CheckingReceiver(TWO, CLUSTER_ID, "2" * 32, second))
+        self.__assert_refused("check_origin()")
 
     def test_lost_proposals(self) -> None:
         """A transport should call ``proposals_lost`` when a connection that carried a proposal has closed."""
-        with optional("without IConnectionObserver, writes that were lost delay later ones for seconds"):
-            self.advance(1.0)  # Both members may have dialed, so let each connection open.
-            self.one.send([Message(MessageType.PROP, TWO, ONE, entries=(Entry(0, 0, b"x"),))])
-            self.until(lambda: self.at_two.messages, "the proposal")
-            self.at_one.lost_proposals.clear()
-            self.__restart(self.at_two)
-            self.until(lambda: TWO in self.at_one.lost_proposals, "proposals_lost() after the peer restarted")
+        proposal = Message(MessageType.PROP, TWO, ONE, entries=(Entry(0, 0, b"x"),))
+        self.advance(1.0)  # Both members may have dialed, so let each connection open.
+        self.one.send([proposal])
+        self.until(lambda: self.at_two.messages, "the proposal")
+        reports = self.at_one.lost_proposals
+        earlier = len(reports)
+        self.__restart(self.at_two)
+        try:
+            self.until(lambda: TWO in reports[earlier:], "proposals_lost() after the peer restarted")
+        except self.failureException:
+            # Only a call shows that the transport uses the interface, so give it other reasons to call.
+            self.disconnect(ONE, TWO)
+            self.one.send([proposal])
+            self.until(lambda: self.one.active_since(TWO) is None, "a silent peer to become inactive")
+            self.one.send([proposal])
+            self.advance(1.0)
+            if reports or self.at_two.lost_proposals:
+                raise
+            raise SkipTest(
+                "without IConnectionObserver, writes that were lost delay later ones for seconds"
+            ) from None
 
     # Stopping.
 

@@ -64,8 +64,8 @@ class PluginKit(_TestCaseBase):
     After each step, the members must agree and must have every acknowledged write.  With a backend that is
     not durable, the snapshot to a lagging member and the restore are skipped.
 
-    A second test adds a fourth member to a running cluster, and removes it.  If either step fails, that test
-    skips, and its reason says what your users will lack.  A peer transport needs
+    A second test adds a fourth member to a running cluster, and removes it.  If the member cannot join, that
+    test skips, and its reason says what your users will lack.  A peer transport needs
     `twistedetcd.interfaces.IHTTPCarrier` to pass it.  All peer URLs are ``http://127.0.0.1:PORT``.
 
     An applier that declares ``changes_results`` may change writes, and may reject leases, large requests and
@@ -104,8 +104,7 @@ class PluginKit(_TestCaseBase):
             scenario.run("start", scenario.start)
             with optional(f"no member can join the cluster, and the cluster cannot manage itself{needs}"):
                 scenario.run("add a member", scenario.add_member)
-            with optional("a member cannot be removed from the cluster"):
-                scenario.run("remove a member", scenario.remove_member)
+            scenario.run("remove a member", scenario.remove_member)
 
     @contextmanager
     def __scenario(self) -> Iterator[_Scenario]:

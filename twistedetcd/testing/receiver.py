@@ -99,17 +99,23 @@ class CheckingReceiver(RecordingReceiver):
     Args:
         directory: The identity of its data directory.
         origin: The origin of its data.
+
+    Attributes:
+        used: Those of `IDirectoryChecker` and `IOriginChecker` of which the transport has called a method.
     """
 
     def __init__(self, member_id: int, cluster_id: int, directory: str, origin: str = "") -> None:
         super().__init__(member_id, cluster_id)
         self._directory, self._origin = directory, origin
         self._directories_by_peer: dict[int, str] = {}
+        self.used: set[object] = set()
 
     def directory_identities(self, peer: int) -> DirectoryIdentities:
+        self.used.add(IDirectoryChecker)
         return DirectoryIdentities(self._directory, self._directories_by_peer.get(peer, ""))
 
     def check_directories(self, peer: int, presented: DirectoryIdentities) -> str:
+        self.used.add(IDirectoryChecker)
         if not presented.sender:
             return ""
         if presented.recipient not in ("", self._directory):
@@ -119,9 +125,11 @@ class CheckingReceiver(RecordingReceiver):
         return ""
 
     def get_origin(self) -> str:
+        self.used.add(IOriginChecker)
         return self._origin
 
     def check_origin(self, peer: int, presented: str) -> str:
+        self.used.add(IOriginChecker)
         return "" if presented in ("", self._origin) else f"member {peer:x} comes from another restore"
 
 
