@@ -20,6 +20,7 @@ from wsproto.events import (
 )
 
 from tests.api.http.gateway_case import MESSAGE_BYTES_MAX, GatewayCase
+from twistedetcd.errors import AccessChangedError
 
 CREATE = '{"create_request": {"key": "%s"}}'
 
@@ -115,6 +116,21 @@ class WebSocketTests(GatewayCase):
             self.assertEqual(subprotocol, accepted.subprotocol)
             browser.send(TextMessage('{"key": "YQ=="}'))
             self.assertEqual(is_authenticated, "header" in browser.receive()[0], (protocols, headers))
+
+    def test_websocket_watch_ends_instead_of_delivering_after_auth_is_enabled(self) -> None:
+        browser = self.browser("/v3/watch")
+        browser.send(TextMessage(CREATE % "YQ=="))
+        browser.receive()
+        auth = self.running.auth
+        auth.add_user("root", b"", True)
+        auth.grant_role("root", "root")
+        auth.enable()
+        auth.sessions.begin("t.1", "root")
+        self.browser("/v3/kv/put", "Bearer", "t.1").send(TextMessage('{"key": "YQ=="}'))
+        self.running.end_turn()
+        response, end = browser.receive()
+        self.assertEqual(AccessChangedError.message, response["error"]["message"])
+        self.assertIsInstance(end, CloseConnection)
 
     def test_bad_handshake_gets_400_and_other_upgrades_are_plain_requests(self) -> None:
         begin = "/v3/watch HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n"

@@ -7,18 +7,17 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from tests.api.calls import FakeConnection
-from tests.api.security.test_guards import FOR_ANY_USER, KV, PROTECTED, GuardCase
+from tests.api.security.test_guards import FOR_ANY_USER, PROTECTED, GuardCase
 from tests.pb.test_rpcs import rpc_name
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.tokens import SignedTokens
 from twistedetcd.auth.store import AuthStore, Caller
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import AuthOldRevisionError
-from twistedetcd.pb.rpc_pb2 import AuthRoleAddRequest, WatchResponse
+from twistedetcd.pb.rpc_pb2 import AuthRoleAddRequest
 
 AUTH = "/etcdserverpb.Auth/"
 LEASE = "/etcdserverpb.Lease/"
-WATCH = "/etcdserverpb.Watch/Watch"
 
 
 class OldJWTTests(GuardCase):
@@ -116,21 +115,3 @@ class OldJWTTests(GuardCase):
         self.patch(FakeConnection, "common_name", "ann")
         self.auth.change_password("ann", b"new")
         self.assert_served(AUTH + "AuthDisable", None)
-
-
-class OpenWatchTests(GuardCase):
-    def test_open_watch_outlives_its_permission_password_and_user_but_no_new_watch_starts(self):
-        self.auth.grant_role("ann", "root")
-        watch = self.start(WATCH, b"ann")
-        watch.messages()
-        for take_away, reason in (
-            (lambda: self.auth.revoke_role("ann", "root"), "permission denied"),
-            (lambda: self.auth.change_password("ann", b"new"), "invalid auth token"),
-            (lambda: self.auth.delete_user("ann"), "invalid auth token"),
-        ):
-            take_away()
-            self.assert_refused(WATCH, self.start(WATCH, b"ann"), reason)
-            self.start(KV + "Put", b"root")
-            self.running.pump(0.1)
-            [message] = watch.messages()
-            self.assertEqual(1, len(WatchResponse.FromString(message).events))

@@ -11,9 +11,9 @@ from twisted.internet.task import deferLater
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.checks import check_range
 from twistedetcd.api.security.access import Access
+from twistedetcd.api.security.stream_permit import StreamPermit
 from twistedetcd.apply import responses
 from twistedetcd.apply.ranges import range_end_to_store_end
-from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.revision import user_key_of
@@ -61,7 +61,9 @@ class RangeStreamAPI:
         caller = await admit(
             call.call, lambda caller: self._authorizer.permissions.check_range(caller, request)
         )
-        read = partial(self._run_authorized_read, call, caller, request)
+        permit = self._authorizer.create_stream_permit(call.call)
+        permit.record_admission(caller)
+        read = partial(self._run_authorized_read, call, permit, request)
         start, end = request.key, range_end_to_store_end(request.range_end)
         revision = request.revision if request.revision > 0 else store.revision
         header = member.header.field(store.revision, member.applied_term)
@@ -90,19 +92,14 @@ class RangeStreamAPI:
         return _encode_chunk(b"".join(responses.range_response_chunks(header, [], False, count)))
 
     async def _run_authorized_read(
-        self, call: LongRunningCall, caller: Caller | None, request: Any, work: Work[Any]
+        self, call: LongRunningCall, permit: StreamPermit, request: Any, work: Work[Any]
     ) -> Any:
         """Run a range read incrementally, then check that the caller still has permission for the range."""
         reading = self._member.continue_long_read(work, [request], call.call)
         call.cancel_if_abandoned(reading)
         result = await reading
-        access = self._authorizer
-        if access.auth.enabled:
-            # The current revision is used, so that changes to other users do not end a long stream.
-            current = (
-                Caller(caller.name, access.auth.revision) if caller else access.identity.caller(call.call)
-            )
-            access.permissions.check_range(current, request)
+        if self._authorizer.auth.enabled:
+            self._authorizer.permissions.check_range(permit.current_caller(), request)
         return result
 
     async def _send_chunk(self, call: LongRunningCall, chunk: bytes) -> None:
