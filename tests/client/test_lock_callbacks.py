@@ -34,6 +34,14 @@ class LockCallbackTests(ClusterMixin, SynchronousTestCase):
     def revoke_unnoticed(self, held):
         return self.client.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=held.lease.id))
 
+    def test_block_does_not_run_on_what_was_released(self):
+        client = self.client
+        self.result(client.queue("Q").put("job"))
+        waits = self.lock.acquire(), client.election("E").campaign("v"), client.queue("Q").take()
+        for held in map(self.result, (*waits, client.semaphore("S", 1).acquire())):
+            self.result(held.release())
+            self.failureResultOf(Deferred.fromCoroutine(held.__aenter__()), errors.LockLostError)
+
     def test_release_warns_only_if_it_leaves_this_object_holding_the_lock(self):
         def warns():
             with captured_logs() as events:

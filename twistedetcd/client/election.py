@@ -52,9 +52,6 @@ class Leadership(Holder):
         """Resign by revoking the lease, so the next candidate becomes leader. May fail with ``EtcdError``."""
         return self.release()
 
-    async def __aenter__(self) -> Leadership:
-        return self
-
 
 class Election:
     """

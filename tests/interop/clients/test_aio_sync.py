@@ -41,6 +41,17 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
         asyncio.run(self.client.txn([], then=puts))
         self.assertEqual(threading.current_thread().name, self.etcd_server.client.get("a").value.decode())
 
+    def test_block_does_not_run_on_what_was_released(self):
+        async def main():
+            jobs = self.client.queue("Q")
+            await jobs.put("job")
+            for held in (await self.client.lock("L").acquire(), await jobs.take()):
+                await held.release()
+                with self.assertRaises(errors.LockLostError):
+                    await held.__aenter__()
+
+        asyncio.run(main())
+
     def test_block_does_not_finish_a_job_whose_finish_never_ran(self):
         async def main():
             async with aio.serve(config_of(self.mktemp())) as member:
@@ -167,6 +178,14 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
     def test_leaving_a_lost_lock_raises_even_before_a_keepalive_notices(self):
         with self.assertRaises(errors.LockLostError), self.client.lock("L") as held:
             self.client.delete(held.key)
+
+    def test_block_does_not_run_on_what_was_released(self):
+        client = self.client
+        client.queue("Q").put("job")
+        holders = client.lock("L").acquire(), client.election("E").campaign("v"), client.queue("Q").take()
+        for held in (*holders, client.semaphore("S", 1).acquire()):
+            held.release()
+            self.assertRaises(errors.LockLostError, held.__enter__)
 
     def test_lock_timeout_raises_timeout_error_and_leaves_the_queue(self):
         with self.client.lock("L"):
