@@ -47,7 +47,8 @@ class RecordedAuthTests(SynchronousTestCase):
         if signed:
             secret = Path(self.mktemp())
             secret.write_bytes(SECRET)
-            tokens = SignedTokens(member, SignedTokenOptions("HS256", str(secret), "", 600), lambda: 1000.0)
+            options = SignedTokenOptions("HS256", str(secret), "", 600)
+            tokens = SignedTokens(member, options, lambda: 1000.0, is_restored=lambda: False)
         self.methods = methods(
             member,
             128,

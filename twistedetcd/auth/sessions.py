@@ -1,8 +1,4 @@
-"""
-The in-memory table of simple auth tokens (``--auth-token simple``).
-
-A member that was down during a login starts to measure the token's idle time only when it catches up.
-"""
+"""The in-memory table of simple auth tokens (``--auth-token simple``)."""
 
 from __future__ import annotations
 

@@ -264,7 +264,9 @@ class JWTWatchTests(DeliveryRules, WatchCase):
         secret.write_text(SECRET)
         options = SignedTokenOptions("HS256", str(secret), "", 300)
         now = self.member.clock.seconds
-        self.identity = Identity(self.auth, SignedTokens(self.member, options, now))
+        self.identity = Identity(
+            self.auth, SignedTokens(self.member, options, now, is_restored=lambda: False)
+        )
         self.serve()
         return self.sign("ann", revision or self.auth.revision)
 

@@ -178,7 +178,7 @@ class SignedTokenCase(WaitCase):
         secret = Path(self.mktemp())
         secret.write_text(SECRET)
         options = SignedTokenOptions("HS256", str(secret), "", TOKEN_TTL_SECONDS)
-        return SignedTokens(self.member, options, self.member.clock.seconds)
+        return SignedTokens(self.member, options, self.member.clock.seconds, is_restored=lambda: False)
 
 
 class JWTLockTests(TokenRules, SignedTokenCase):

@@ -90,6 +90,11 @@ class ClocksTests(SynchronousTestCase):
             self.clocks.stop()
             self.assertEqual(warning_count, len(list(self.clocks.warnings())))
 
+    def test_lead_is_how_far_this_clock_is_certainly_ahead_of_a_peer(self) -> None:
+        for offset, latency, lead_seconds in ((3600, 0, 0), (0, 0.4, 0), (-60, 0, 60), (-60, 0.5, 59.5)):
+            self.drift_warnings(offset, latency)
+            self.assertAlmostEqual(lead_seconds, self.clocks.lead_seconds(), places=3)
+
     def test_unreachable_or_outdated_peer_causes_no_drift_warning(self) -> None:
         self.drift_warnings(3600)
         for error in (TimeoutError(), UnsupportedError("this member does not answer 'time'")):
