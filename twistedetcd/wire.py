@@ -31,7 +31,7 @@ from twistedetcd.util.varint import (
     SMALL_VARINTS,
     TWO_BYTE_VARINT_LIMIT,
     TWO_BYTE_VARINT_PREFIXES,
-    UINT64_BITS,
+    read_varint,
     varint,
 )
 
@@ -93,13 +93,13 @@ def decode_entry(data: bytes) -> Entry:
     """
     # Fast path for canonical field order, since startup decodes the whole WAL.
     if data[:1] == b"\x08" and data[2:3] == b"\x10" and data[1] < 0x80:
-        term, position = _read_varint(data, 3, "entry")
+        term, position = read_varint(data, 3, "entry")
         if data[position : position + 1] == b"\x18":
-            index, position = _read_varint(data, position + 1, "entry")
+            index, position = read_varint(data, position + 1, "entry")
             if position == len(data):
                 return Entry(term, index, b"", data[1])
             if data[position] == 0x22:
-                size, position = _read_varint(data, position + 1, "entry")
+                size, position = read_varint(data, position + 1, "entry")
                 if position + size == len(data):
                     return Entry(term, index, data[position:], data[1])
     return _entry_from_protobuf(_parse_protobuf(raft_pb2.Entry, data, "entry"))
@@ -195,7 +195,7 @@ def _read_size_varint(data: bytes, position: int) -> tuple[int, int]:
             return low, position + 1
         if high < 0x80:
             return low & 0x7F | high << 7, position + 2
-    return _read_varint(data, position, "message")
+    return read_varint(data, position, "message")
 
 
 def encode_hard_state(state: HardState) -> bytes:
@@ -327,7 +327,7 @@ def decode_message(data: bytes) -> Message:
             value = data[position + 1]
             position += 2
             if value >= 0x80:
-                value, position = _read_varint(data, position - 1, "message")
+                value, position = read_varint(data, position - 1, "message")
             values[number] = value
             if (
                 number == 8
@@ -466,27 +466,6 @@ def decode_metadata(data: bytes) -> Metadata:
 
 def _encode_delimited_field(tag: bytes, data: bytes) -> bytes:
     return tag + varint(len(data)) + data
-
-
-def _read_varint(data: bytes, position: int, type_name: str) -> tuple[int, int]:
-    """Return the varint at ``position`` and the offset after it."""
-    number = shift = 0
-    try:
-        while True:
-            byte = data[position]
-            position += 1
-            if byte < 0x80:
-                number |= byte << shift
-                break
-            number |= (byte & 0x7F) << shift
-            shift += 7
-            if shift == 70:
-                raise ValueError(f"{type_name}: invalid varint of more than 10 bytes before byte {position}")
-    except IndexError:
-        raise ValueError(f"{type_name}: the data ends inside a varint, at byte {position}") from None
-    if number >> UINT64_BITS:
-        raise ValueError(f"{type_name}: invalid varint of more than 64 bits before byte {position}")
-    return number, position
 
 
 def _parse_protobuf(message_class: type[ProtobufMessageT], data: bytes, type_name: str) -> ProtobufMessageT:

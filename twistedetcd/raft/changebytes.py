@@ -11,9 +11,9 @@ from collections.abc import Iterator
 
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType
+from twistedetcd.util.varint import read_varint, varint
 
 _WIRE_TYPE_VARINT, _WIRE_TYPE_BYTES = 0, 2
-_UINT64_MASK = 2**64 - 1
 
 
 def encode_conf_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, bytes]:
@@ -28,7 +28,7 @@ def encode_conf_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, by
     data = _encode_varint_field(1, change.transition)
     for single in change.changes:
         body = _encode_varint_field(1, single.type) + _encode_varint_field(2, single.node_id)
-        data += _encode_field_tag(2, _WIRE_TYPE_BYTES) + _encode_varint(len(body)) + body
+        data += _encode_field_tag(2, _WIRE_TYPE_BYTES) + varint(len(body)) + body
     return EntryType.CONF_CHANGE_V2, data + _encode_bytes_field(3, change.context)
 
 
@@ -63,45 +63,26 @@ def _decode_conf_change_single(body: bytes) -> ConfChangeSingle:
     return ConfChangeSingle(varint_fields.get(1, 0), varint_fields.get(2, 0))
 
 
-def _encode_varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 127:
-        out.append(value & 127 | 128)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
 def _encode_field_tag(field: int, wire_type: int) -> bytes:
-    return _encode_varint(field << 3 | wire_type)
+    return varint(field << 3 | wire_type)
 
 
 def _encode_varint_field(field: int, value: int) -> bytes:
-    return _encode_field_tag(field, _WIRE_TYPE_VARINT) + _encode_varint(value)
+    return _encode_field_tag(field, _WIRE_TYPE_VARINT) + varint(value)
 
 
 def _encode_bytes_field(field: int, value: bytes) -> bytes:
-    return _encode_field_tag(field, _WIRE_TYPE_BYTES) + _encode_varint(len(value)) + value if value else b""
-
-
-def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        if offset >= len(data) or shift > 63:
-            raise ConfChangeError("configuration change has a malformed varint")
-        byte = data[offset]
-        offset += 1
-        value |= (byte & 127) << shift
-        if byte < 128:
-            return value & _UINT64_MASK, offset
-        shift += 7
+    return _encode_field_tag(field, _WIRE_TYPE_BYTES) + varint(len(value)) + value if value else b""
 
 
 def _decode_protobuf_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     offset = 0
     while offset < len(data):
-        tag, offset = _read_varint(data, offset)
-        value, offset = _read_varint(data, offset)
+        try:
+            tag, offset = read_varint(data, offset, "field tag")
+            value, offset = read_varint(data, offset, "field value")
+        except ValueError as error:
+            raise ConfChangeError("configuration change has a malformed varint") from error
         if tag & 7 == _WIRE_TYPE_VARINT:
             yield tag >> 3, value
         elif tag & 7 == _WIRE_TYPE_BYTES:

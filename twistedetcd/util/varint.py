@@ -25,6 +25,10 @@ TWO_BYTE_VARINT_PREFIXES: Final = tuple(
 """Precomputed first two bytes of longer varints, with both continuation bits set."""
 
 
+class TruncatedVarintError(ValueError):
+    """The data ends inside a varint."""
+
+
 def varint(number: int) -> bytes:
     """
     Encode an unsigned number of up to 64 bits as a protobuf varint.
@@ -50,6 +54,35 @@ def varint(number: int) -> bytes:
         + TWO_BYTE_VARINT_PREFIXES[number >> 28 & LOW_14_BITS_MASK]
         + varint(number >> 42)
     )
+
+
+def read_varint(data: bytes, position: int, type_name: str) -> tuple[int, int]:
+    """
+    Return the varint at ``position`` and the offset after it.  ``type_name`` names the data in an error.
+
+    Raises:
+        TruncatedVarintError: The data ends inside the varint.
+        ValueError: The varint has more than 10 bytes or 64 bits.
+    """
+    number = shift = 0
+    try:
+        while True:
+            byte = data[position]
+            position += 1
+            if byte < 0x80:
+                number |= byte << shift
+                break
+            number |= (byte & 0x7F) << shift
+            shift += 7
+            if shift == 70:
+                raise ValueError(f"{type_name}: invalid varint of more than 10 bytes before byte {position}")
+    except IndexError:
+        raise TruncatedVarintError(
+            f"{type_name}: the data ends inside a varint, at byte {position}"
+        ) from None
+    if shift == 63 and byte > 1:  # The tenth byte holds only the 64th bit.
+        raise ValueError(f"{type_name}: invalid varint of more than 64 bits before byte {position}")
+    return number, position
 
 
 def decode_varint(encoded: bytes) -> int:

@@ -24,7 +24,12 @@ from typing import Final, NamedTuple
 
 from twistedetcd.errors import WALCorruptError, WALDamagedError
 from twistedetcd.util.checksum import crc32c
-from twistedetcd.util.varint import LOW_14_BITS_MASK, TWO_BYTE_VARINT_PREFIXES
+from twistedetcd.util.varint import (
+    LOW_14_BITS_MASK,
+    TWO_BYTE_VARINT_PREFIXES,
+    TruncatedVarintError,
+    read_varint,
+)
 from twistedetcd.wal.record import CRC, CRC_VARINT_FINAL_BYTE_TABLE, ENTRY, build_record_framing
 
 SECTOR_BYTES: Final = 512
@@ -59,36 +64,22 @@ def _parse_record_header(buffer: bytes, start: int, end: int, length: int) -> _R
     kind = buffer[start + 1]
     if buffer[start] != 0x08 or kind > 0x7F or buffer[start + 2] != 0x10:
         raise _MalformedHeaderError
-    crc, position = _parse_varint(buffer, start + 3, end)
-    if position < 0:
-        return None
-    if crc > _CRC_MAX:
-        raise _MalformedHeaderError
-    if position - start == length:
-        return _RecordHeader(kind, crc, position, length)
-    if position >= end:
-        return None
-    if buffer[position] != 0x1A:
-        raise _MalformedHeaderError
-    size, position = _parse_varint(buffer, position + 1, end)
-    if position < 0:
-        return None
-    return _RecordHeader(kind, crc, position, position - start + size)
-
-
-def _parse_varint(buffer: bytes, position: int, end: int) -> tuple[int, int]:
-    """Return a varint and the position after it, which is -1 if the varint extends past ``end``."""
-    number = shift = 0
-    while position < end:
-        byte = buffer[position]
-        position += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, position
-        shift += 7
-        if shift == 63:
+    try:
+        crc, position = read_varint(buffer, start + 3, "checksum")
+        if crc > _CRC_MAX:
             raise _MalformedHeaderError
-    return 0, -1
+        if position - start == length:
+            return _RecordHeader(kind, crc, position, length)
+        if position >= end:
+            return None
+        if buffer[position] != 0x1A:
+            raise _MalformedHeaderError
+        size, position = read_varint(buffer, position + 1, "data size")
+    except TruncatedVarintError:
+        return None
+    except ValueError as error:
+        raise _MalformedHeaderError from error
+    return _RecordHeader(kind, crc, position, position - start + size) if position <= end else None
 
 
 def _parse_length_field(field: int) -> int | None:
