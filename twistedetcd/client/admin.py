@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from secrets import token_hex
 from typing import Any, Literal
 
 from twisted.internet.defer import Deferred
@@ -15,10 +16,15 @@ from twisted.internet.interfaces import IReactorTime
 from twistedetcd.client.txn import range_of
 from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.errors import Code, EtcdError
+from twistedetcd.files.small import replacing_file
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.auth_pb2 import Permission
-from twistedetcd.util.fsync import sync_directory, sync_file
+from twistedetcd.util.fsync import sync_directory
+from twistedetcd.util.windows import reject_windows
+
+if sys.platform != "win32":  # Only `AdminClient.snapshot` needs Unix.
+    from twistedetcd.files.local import LOCAL_FILES
 
 CLUSTER_SERVICE, MAINTENANCE_SERVICE, AUTH_SERVICE = (
     "/etcdserverpb.Cluster/",
@@ -51,34 +57,32 @@ class AdminClient:
     def snapshot(self, path: str | os.PathLike[str]) -> Deferred[None]:
         """Save a database snapshot.  The file appears only once it is complete, verified and durable."""
         require_reactor_thread(self.clock)
+        reject_windows(OSError)
         return Deferred.fromCoroutine(self._download_snapshot(Path(path).absolute()))
 
     async def _download_snapshot(self, path: Path) -> None:
         digest, tail = sha256(), b""  # the stream ends with the digest of everything before it
+        size = 0
 
         def write_snapshot_chunk(response: rpc.SnapshotResponse) -> None:
-            nonlocal tail
+            nonlocal tail, size
             data = tail + response.blob
             digest.update(data[: -digest.digest_size])
             tail = data[-digest.digest_size :]
-            if file.write(response.blob) > file.tell() % FSYNC_INTERVAL_BYTES:
-                sync_file(file.fileno())
+            file.write(size, response.blob)
+            size += len(response.blob)
+            if len(response.blob) > size % FSYNC_INTERVAL_BYTES:
+                file.sync()
 
-        with NamedTemporaryFile(dir=path.parent, prefix=path.name, suffix=".part", delete=False) as file:
-            try:
-                call = self.channel.open(MAINTENANCE_SERVICE + "Snapshot", write_snapshot_chunk)
-                call.send(rpc.SnapshotRequest())
-                await call.ended
-                if tail != digest.digest():
-                    raise EtcdError.told(
-                        Code.DATA_LOSS, "the snapshot does not match its checksum; download it again"
-                    )
-                file.flush()
-                sync_file(file.fileno())
-                os.replace(file.name, path)
-            except BaseException:
-                os.unlink(file.name)
-                raise
+        # Several downloads to one path may be in flight.
+        with replacing_file(LOCAL_FILES, str(path), f"{path}.{token_hex(4)}.part") as file:
+            call = self.channel.open(MAINTENANCE_SERVICE + "Snapshot", write_snapshot_chunk)
+            call.send(rpc.SnapshotRequest())
+            await call.ended
+            if tail != digest.digest():
+                raise EtcdError.told(
+                    Code.DATA_LOSS, "the snapshot does not match its checksum; download it again"
+                )
         sync_directory(path.parent)
 
     def members(self) -> Deferred[list[rpc.Member]]:

@@ -1,16 +1,16 @@
-"""Reading and atomically replacing files that fit in memory."""
+"""Atomically replacing files, and reading those that fit in memory."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from contextlib import closing
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 from zlib import crc32
 
 from twistedetcd.errors import DataDamagedError
-from twistedetcd.files.directories import rename_durably
-from twistedetcd.interfaces import IFiles
+from twistedetcd.interfaces import IFile, IFiles
 
 
 def read_file(files: IFiles, path: str) -> bytes:
@@ -21,14 +21,36 @@ def read_file(files: IFiles, path: str) -> bytes:
         return bytes(file.read(0, file.size()))
 
 
+@contextmanager
+def replacing_file(files: IFiles, path: str, temporary: str) -> Iterator[IFile]:
+    """
+    Yield a new file that only its owner may read, then sync it and rename it to ``path``.  Blocks.
+
+    After a failure, ``path`` is unchanged.  After success, the caller must sync the directory.
+
+    Args:
+        files: The file system.
+        path: The final name.
+        temporary: The name until then, in the same directory.  A file of that name is removed first.
+    """
+    files.remove(temporary)
+    file = files.open(temporary, create=True)
+    try:
+        with closing(file):
+            yield file
+            file.sync()
+        files.rename(temporary, path)
+    except BaseException:
+        with suppress(OSError):  # The first error names the cause, and a leftover file harms nothing.
+            files.remove(temporary)
+        raise
+
+
 def replace_file(files: IFiles, path: str, data: bytes) -> None:
     """Replace a file's content durably; a crash leaves either the old content or the new. Blocks."""
-    temporary = f"{path}.tmp"
-    files.remove(temporary)
-    with closing(files.open(temporary, create=True)) as file:
+    with replacing_file(files, path, f"{path}.tmp") as file:
         file.write(0, data)
-        file.sync()
-    rename_durably(files, temporary, path)
+    files.sync_directory(os.path.dirname(path))
 
 
 def replace_checked_json(files: IFiles, path: str, fields: Mapping[str, Any]) -> None:

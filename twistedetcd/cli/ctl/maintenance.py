@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import ExitStack
 from typing import Any
 
 from twistedetcd.cli.commands import Command
@@ -11,9 +12,11 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
 from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
 from twistedetcd.cli.saved_file import sync_parent_directory
-from twistedetcd.errors import EtcdError, MemberError
-from twistedetcd.files.local import LocalFiles
+from twistedetcd.errors import MemberError
+from twistedetcd.files.local import LOCAL_FILES
+from twistedetcd.files.small import replacing_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
+from twistedetcd.interfaces import IFile
 from twistedetcd.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
@@ -22,7 +25,6 @@ from twistedetcd.pb.rpc_pb2 import (
     SnapshotRequest,
     SnapshotResponse,
 )
-from twistedetcd.util.fsync import sync_file
 
 _DOWNGRADE_ACTIONS = {
     "validate": DowngradeRequest.VALIDATE,
@@ -86,20 +88,15 @@ async def _save_snapshot(ctl: Invocation) -> None:
         detail = f"not multiple [{' '.join(endpoints)}]"
         raise CommandError(f"snapshot must be requested to one selected node, {detail}", EXIT_INTERRUPTED)
     partial = f"{path}.part"
-    try:
-        file = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    except OSError as error:
-        reason = f"open {partial}: {(error.strerror or '').lower()}"
-        raise CommandError(f"could not open {partial} ({reason})", EXIT_INTERRUPTED) from error
-    try:
-        with os.fdopen(file, "wb") as target:
-            version = await _download_snapshot(ctl, target, os.path.dirname(os.path.abspath(path)))
-        os.rename(partial, path)
-    except BaseException as error:
-        if isinstance(error, OSError) and not isinstance(error, EtcdError):
-            error.filename = error.filename or partial  # write errors such as ENOSPC name no file
-        os.unlink(partial)
-        raise
+    with ExitStack() as stack:
+        try:
+            target = stack.enter_context(replacing_file(LOCAL_FILES, path, partial))
+        except OSError as error:
+            reason = f"open {partial}: {(error.strerror or '').lower()}"
+            raise CommandError(f"could not open {partial} ({reason})", EXIT_INTERRUPTED) from error
+        report = make_progress_bar()
+        version = await _download_snapshot(ctl, target, os.path.dirname(os.path.abspath(path)), report)
+    report(1.0)
     sync_parent_directory(path, ctl.print_notice)
     ctl.output.write_lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
 
@@ -107,23 +104,24 @@ async def _save_snapshot(ctl: Invocation) -> None:
 def _require_free_space(directory: str, size_bytes: int) -> None:
     reserve_bytes = free_space_reserve_bytes(size_bytes)  # a member may share the disk
     try:
-        require_free_space(LocalFiles(), directory, size_bytes, "save the snapshot", reserve_bytes)
+        require_free_space(LOCAL_FILES, directory, size_bytes, "save the snapshot", reserve_bytes)
     except MemberError as error:
         raise CommandError(str(error), EXIT_INTERRUPTED) from error
 
 
-async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> str:
-    """Download a snapshot into a file, fsync it, and return the member's storage version."""
+async def _download_snapshot(
+    ctl: Invocation, target: IFile, directory: str, report: Callable[[float], None]
+) -> str:
+    """Download a snapshot into a file, and return the member's storage version."""
     version = ""
     size = 0
-    report = make_progress_bar()
 
     def write_snapshot_chunk(chunk: SnapshotResponse) -> None:
         nonlocal version, size
         version = version or chunk.version
         if not size:
             _require_free_space(directory, len(chunk.blob) + chunk.remaining_bytes)
-        target.write(chunk.blob)
+        target.write(size, chunk.blob)
         size += len(chunk.blob)
         report(min(size / (size + chunk.remaining_bytes or 1), UNFINISHED_FRACTION_MAX))
 
@@ -136,9 +134,6 @@ async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> st
     )
     if size % _SNAPSHOT_ALIGNMENT_BYTES != _SHA256_DIGEST_BYTES:
         raise CommandError(f"sha256 checksum not found [bytes: {size}]", EXIT_INTERRUPTED)
-    target.flush()
-    sync_file(target.fileno())
-    report(1.0)
     return version
 
 
