@@ -6,7 +6,6 @@ Every ``twistd`` command imports this module, so it must not load the server.
 
 from twisted.application.service import ServiceMaker
 
-from twistedetcd.cli.broken_libraries import report_broken_libraries
 from twistedetcd.interfaces import IBackendFactory, IPeerTransportFactory, IWALFactory
 from twistedetcd.util.lazy_plugin import LazyPlugin
 from twistedetcd.util.windows import reject_windows
@@ -16,7 +15,6 @@ class _ServerMaker(ServiceMaker):
     @property
     def options(self):
         """The class of the options, which ``twistd`` asks for only if this is its command."""
-        report_broken_libraries()
         reject_windows(SystemExit)
         return super().options
 

@@ -8,7 +8,6 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 
-from twistedetcd.cli.broken_libraries import report_broken_libraries
 from twistedetcd.cli.commands import (
     PROGRAM_PLACEHOLDER,
     UnknownCommandError,
@@ -32,7 +31,6 @@ _GC_ALLOCATION_THRESHOLD = 100_000
 
 def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
-    report_broken_libraries()
     if hasattr(gc, "set_threshold"):  # missing on PyPy
         gc.set_threshold(_GC_ALLOCATION_THRESHOLD)
     with exit_on_broken_pipe(), explaining_missing_unix_modules(lambda text: SystemExit(f"Error: {text}")):
