@@ -1,8 +1,9 @@
 """
 ``--peer-transport framed``: a transport with its own framing over TCP, written with public names only.
 
-**It has no encryption and no authentication.**  Anyone who can reach a peer URL can read and change the
-store.  If you only need other sockets, wrap the built-in protocol instead, as ``transport.py`` does.
+An ``https`` URL uses TLS, as the ``--peer-`` flags say.  Unlike the built-in transports, this one does not
+compare a peer's source address with its certificate.  If you only need other sockets, wrap the built-in
+protocol instead, as ``transport.py`` does.
 
 A member dials each peer to which it has no connection, and both ends send on any connection.  A snapshot
 gets a connection of its own, whose close ends the transfer.  `Connection` has the framing.
@@ -24,6 +25,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger  # noqa: TID251
 from twisted.plugin import IPlugin
+from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -41,6 +43,9 @@ from twistedetcd.interfaces import (
     PluginOption,
 )
 from twistedetcd.peers.messages import Message, MessageType, decode_message, encode_message
+from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions
+from twistedetcd.protocols.tls.handshakes import SecureFactory
+from twistedetcd.sockets.security import peer_tls_options
 from twistedetcd_parts.frames import Connection, Kind
 
 DIAL_SECONDS = 2.0
@@ -205,12 +210,16 @@ class SnapshotConnection(PeerConnection):
 class FramedTransport:
     """The peers of one member, and its connections to them."""
 
-    def __init__(self, reactor: Any, listen_urls: Sequence[str], frame_bytes_max: int) -> None:
+    def __init__(
+        self, reactor: Any, listen_urls: Sequence[str], frame_bytes_max: int, tls: TLSOptions
+    ) -> None:
         self.reactor, self.frame_bytes_max = reactor, frame_bytes_max
         self.http: Any = None
         self.receiver: Any = None
         self.connections: list[PeerConnection] = []
         self._listen_urls = listen_urls
+        self._server_tls = ServerTLS(tls)
+        self._client_tls = ClientTLS(tls, checks_revocation=True)
         self._ports: list[Any] = []
         self._urls: dict[int, Iterator[str]] = {}
         self._removed: set[int] = set()
@@ -223,15 +232,26 @@ class FramedTransport:
 
     def start(self, receiver: Any) -> None:
         self.receiver = receiver
-        factory = Factory.forProtocol(partial(PeerConnection, self))
-        factory.noisy = False
         try:
             for url in map(urlsplit, self._listen_urls):
+                factory = self._build_server_factory(url.scheme)
                 self._ports.append(self.reactor.listenTCP(url.port, factory, interface=url.hostname))
-        except CannotListenError as error:
+        except (CannotListenError, errors.TLSFileError) as error:
             self.stop()
             raise errors.MemberError(f"cannot listen for peers: {error}") from error
         self._redial.start(REDIAL_SECONDS, now=False)
+
+    def _build_server_factory(self, scheme: str) -> Any:
+        factory: Any = Factory.forProtocol(partial(PeerConnection, self))
+        factory.noisy = False
+        if scheme == "https":
+            self._server_tls.load()  # An unusable file must stop the start, and not each connection.
+            self._client_tls.load()
+            factory = SecureFactory(self._server_tls, factory, self._log_rejection, self.reactor)
+        return factory
+
+    def _log_rejection(self, address: str, reason: str) -> None:
+        log.warn("rejected a peer at {address}: {reason!r}", address=address, reason=reason)
 
     def stop(self) -> Deferred[None]:
         self.receiver = None
@@ -277,8 +297,12 @@ class FramedTransport:
     def _dial(self, connection: PeerConnection) -> None:
         """Connect to the peer's next URL.  ``connection.closed`` also fires if that fails."""
         url = urlsplit(next(self._urls[connection.peer]))
-        factory = Factory.forProtocol(lambda: connection)
+        factory: Any = Factory.forProtocol(lambda: connection)
         factory.noisy = False
+        if url.scheme == "https":
+            # Twisted's wrapClientTLS would use the global reactor, on which an embedded member may not run.
+            creator = self._client_tls.creator(url.hostname or "")
+            factory = TLSMemoryBIOFactory(creator, True, factory, self.reactor)
         endpoint = TCP4ClientEndpoint(self.reactor, url.hostname or "", url.port or 0, DIAL_SECONDS)
         dial = self._dials[connection] = endpoint.connect(factory)
         dial.addErrback(self._on_dial_failed, connection)
@@ -362,13 +386,15 @@ class FramedPeersFactory:
     """The plugin that provides ``--peer-transport framed``."""
 
     name = "framed"
-    help = "An example protocol over TCP, without encryption or authentication."
+    help = "An example protocol over TCP, with TLS for https URLs."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> FramedTransport:
         for url in (*config.listen_peer_urls, *config.initial_advertise_peer_urls):
-            if not url.startswith("http://"):
+            if not url.startswith(("http://", "https://")):
                 raise errors.ConfigError(
-                    f"--peer-transport=framed supports only http:// peer URLs, not {url}"
+                    f"--peer-transport=framed supports only http:// and https:// peer URLs, not {url}"
                 )
-        return FramedTransport(reactor, config.listen_peer_urls, max(16 << 20, 4 * config.max_request_bytes))
+        frame_bytes_max = max(16 << 20, 4 * config.max_request_bytes)
+        tls = peer_tls_options(config) or TLSOptions()
+        return FramedTransport(reactor, config.listen_peer_urls, frame_bytes_max, tls)

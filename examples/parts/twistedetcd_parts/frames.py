@@ -133,6 +133,9 @@ class Connection(Protocol):
         """Send a last frame, and close the connection."""
         self.send(kind, body)
         self._is_closing = True
+        # TLS does not close while a producer is registered, so pass it all queued frames now.
+        self.transport.unregisterProducer()
+        self.resumeProducing()
         self.transport.loseConnection()
 
     def abort(self) -> Deferred[None]:
