@@ -1,15 +1,20 @@
-"""A new member rejects a peer whose certificate names another address; an existing one only warns."""
+"""A new or restored member rejects a peer whose certificate names another address; an old one only warns."""
 
 import os
 import socket
 import ssl
+from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import replace
 from http.client import HTTPSConnection
+from io import StringIO
 
 from twisted.internet.threads import deferToThread
+from twisted.logger import formatEvent
 
+from tests.logs import captured_logs
 from tests.protocols.tls.comparison.cases import BASE, ip, sans
 from tests.service.support import ServiceCase, config_of, reactor
+from twistedetcd.cli.utl.main import run
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.service import EtcdService
@@ -69,6 +74,22 @@ class PeerAddressTests(ServiceCase):
         with socket.create_server(("127.0.0.1", 0)) as taken, self.assertRaises(MemberError):
             await self.start(f"--listen-metrics-urls=http://127.0.0.1:{taken.getsockname()[1]}")
         self.assertFalse(await self.is_served(await self.start(), self.other))
+
+    async def test_restored_member_rejects_another_address_and_names_the_flag_that_accepts_it(self):
+        await self.create_directory_without_the_check()
+        snapshot, old_directory = self.mktemp(), self.directory
+        self.directory, self.wal_directory = self.mktemp(), self.mktemp()
+        target = f"--data-dir={self.directory}", f"--wal-dir={self.wal_directory}"
+        names = "--name=one", "--initial-cluster=one=http://localhost:2380"
+        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+            self.assertEqual(0, run(["export", snapshot, f"--data-dir={old_directory}"]))
+            self.assertEqual(0, run(["snapshot", "restore", snapshot, *target, *names]))
+        etcd = await self.start()
+        self.assertTrue(await self.is_served(etcd, self.matching))
+        with captured_logs() as events:
+            self.assertFalse(await self.is_served(etcd, self.other))
+        [rejection] = [text for text in map(formatEvent, events) if "rejected connection" in text]
+        self.assertIn("--peer-skip-client-san-verification=true", rejection)
 
     async def test_existing_member_warns_once_it_has_served_another_address(self):
         await self.create_directory_without_the_check()
