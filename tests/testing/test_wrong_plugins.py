@@ -3,6 +3,7 @@
 import sys
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -14,6 +15,7 @@ from twistedetcd.config.plugins import select_plugin
 from twistedetcd.testing.applier import ApplierKit
 from twistedetcd.testing.backend import BackendKit
 from twistedetcd.testing.plugin import PluginKit
+from twistedetcd.testing.processes import ProcessCluster
 from twistedetcd.testing.wal import WALKit
 
 DIRECTORY = Path(__file__).absolute().with_name("wrong_plugins")
@@ -87,6 +89,10 @@ class RealMemberTests(WrongPluginCase):
         self.assert_fails(
             PluginKit, "member_joins_and_leaves", message, peer_transport="silent-removal", wait_seconds=30
         )
+
+    def test_failed_join_is_not_skipped_for_other_plugins_than_transports(self):
+        with mock.patch.object(ProcessCluster, "add", side_effect=AssertionError("m4 exited")):
+            self.assert_fails(PluginKit, "member_joins_and_leaves", "'add a member' failed", backend="lmdb")
 
     def test_wal_that_commits_only_on_close_fails_the_kill(self):
         self.assert_step_fails("kill", wal="commit-on-close")

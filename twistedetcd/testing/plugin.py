@@ -18,7 +18,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from hashlib import shake_128
 from http.client import HTTPConnection
 from pathlib import Path
@@ -64,9 +64,9 @@ class PluginKit(_TestCaseBase):
     After each step, the members must agree and must have every acknowledged write.  With a backend that is
     not durable, the snapshot to a lagging member and the restore are skipped.
 
-    A second test adds a fourth member to a running cluster, and removes it.  If the member cannot join, that
-    test skips, and its reason says what your users will lack.  A peer transport needs
-    `twistedetcd.interfaces.IHTTPCarrier` to pass it.  All peer URLs are ``http://127.0.0.1:PORT``.
+    A second test adds a fourth member to a running cluster, and removes it.  For that, a peer transport needs
+    `twistedetcd.interfaces.IHTTPCarrier`.  If the member cannot join over your transport, the test skips, and
+    its reason says what your users will lack.  All peer URLs are ``http://127.0.0.1:PORT``.
 
     An applier that declares ``changes_results`` may change writes, and may reject leases, large requests and
     binary data.  It must accept users, roles and small puts: adapt `key_prefix` and `value` to its rules.
@@ -99,10 +99,12 @@ class PluginKit(_TestCaseBase):
 
     def test_member_joins_and_leaves(self) -> None:
         """A member that is added to a running cluster gets its data, and exits when it is removed."""
-        needs = " (a peer transport needs IHTTPCarrier)" if self.peer_transport else ""
+        lack = "no member can join the cluster, and the cluster cannot manage itself"
+        # Only a peer transport may lack the means.  `PeerTransportKit` fails one that provides them wrongly.
+        joining = optional(f"{lack} (a peer transport needs IHTTPCarrier)")
         with self.__scenario() as scenario:
             scenario.run("start", scenario.start)
-            with optional(f"no member can join the cluster, and the cluster cannot manage itself{needs}"):
+            with joining if self.peer_transport else nullcontext():
                 scenario.run("add a member", scenario.add_member)
             scenario.run("remove a member", scenario.remove_member)
 
