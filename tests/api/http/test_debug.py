@@ -29,10 +29,9 @@ class DebugTests(HTTPCase):
             self.assertEqual(f"/debug/pprof/{query}".encode(), response.headers[b"Location"])
         self.assertIn(b"goroutine", self.fetch("/debug/pprof/").body)
 
-    def test_reported_command_line_omits_interpreter_and_twistd_arguments(self) -> None:
-        self.patch(sys, "argv", ["/bin/twistedetcd", "-n", "etcd", "--name=a"])
+    def test_command_line_is_reported_without_its_arguments(self) -> None:
+        for name in ("argv", "orig_argv"):
+            self.patch(sys, name, ["app.py", "--database=postgres://app:secret@db"])
         self.site = site(self.running.member, self.running.clock, enable_pprof=True)
-        for before, typed in ((["python3", "-I"], ["/bin/twistedetcd", "--name=a"]), ([], ["a", "b"])):
-            self.patch(sys, "orig_argv", [*before, *typed])
-            self.assertEqual(typed, json.loads(self.fetch("/debug/vars").body)["cmdline"])
-            self.assertEqual("\0".join(typed).encode(), self.fetch("/debug/pprof/cmdline").body)
+        self.assertEqual(["app.py"], json.loads(self.fetch("/debug/vars").body)["cmdline"])
+        self.assertEqual(b"app.py", self.fetch("/debug/pprof/cmdline").body)
