@@ -167,6 +167,13 @@ class BadInputTests(AutoCase):
             self.assert_rejected(412, request(start, x_raft_to="9"))
             self.assert_rejected(405, request("PUT " + start.split()[1]))
 
+    def test_web_page_can_neither_send_messages_nor_open_a_stream(self):
+        self.transport.add_peer(THEIRS, URLS)
+        self.assert_rejected(403, request("POST /raft", encode_message(MESSAGE), origin="http://member"))
+        for languages in ("en", ""):  # A page's GET has no Origin.
+            self.assert_rejected(403, request(STREAM, accept_language=languages))
+        self.assertEqual([], self.receiver.messages)
+
     def test_unknown_and_removed_senders_get_the_statuses_of_etcd(self):
         self.assert_rejected(404, request(STREAM))
         self.assert_rejected(404, request("GET /raft/stream/message/-1"))

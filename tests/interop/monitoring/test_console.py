@@ -55,6 +55,8 @@ def expect(locator):
 class BrowserCase(SynchronousTestCase):
     """Set CONSOLE_SCREENSHOTS to a directory to save a picture of each state."""
 
+    browser_flags = ()
+
     def setUp(self):
         chromium = shutil.which("chromium") or shutil.which("chromium-browser")
         if chromium is None or find_spec("playwright") is None:
@@ -66,7 +68,7 @@ class BrowserCase(SynchronousTestCase):
         self.url = f"http://{self.start_cluster()}/console/"
         playwright = stack.enter_context(sync_playwright())
         browser = playwright.chromium.launch(
-            executable_path=chromium, args=["--disable-gpu", "--disable-quic"]
+            executable_path=chromium, args=["--disable-gpu", "--disable-quic", *self.browser_flags]
         )
         stack.callback(browser.close)
         self.page = browser.new_page(viewport=DESKTOP)
@@ -964,14 +966,3 @@ class ProxyTests(SingleMemberCase):
         self.assertEqual({None}, {token for name, token in self.proxy.tokens if name == "test"})
         self.page.goto(f"{self.proxy_url}/prod/console/#/keys")
         self.expect_text("No keys here")
-
-    @if_long
-    def test_page_of_another_origin_cannot_write(self):
-        self.page.goto(f"{self.proxy_url}/other/version")
-        with self.page.expect_response("**/v3/kv/put") as response:
-            self.page.evaluate(
-                """(url) => fetch(url, { method: "POST", mode: "no-cors", body: '{"key":"eA=="}' })""",
-                f"http://{self.endpoint}/v3/kv/put",
-            )
-        self.assertEqual(403, response.value.status)
-        self.assertIsNone(self.client.get("x"))

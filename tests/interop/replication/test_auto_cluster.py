@@ -41,16 +41,19 @@ class AutoClusterTests(ClusterCase):
         )
         self.assertIn("is unauthenticated", members["m1"].log.read_text())
 
-        def post(kind, body, content_type="application/json"):
+        def post(kind, body, content_type="application/json", **headers):
             url = f"{members.peer_url('m1')}/auto-cluster/{kind}"
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            with opener.open(urllib.request.Request(url, body, {"Content-Type": content_type})) as response:
+            headers["Content-Type"] = content_type
+            with opener.open(urllib.request.Request(url, body, headers)) as response:
                 return json.load(response)
 
         self.assertIn(post("status", b"{}")["state"], ("starting", "empty"))
         for arguments in (("status", b"{"), ("change", b"{}"), ("status", b"{}", "text/plain")):
             with self.assertRaises(urllib.error.HTTPError, post, *arguments) as refusal:
                 self.assertEqual(400, refusal.code)
+        with self.assertRaises(urllib.error.HTTPError, post, "status", b"{}", Origin="null") as refusal:
+            self.assertEqual(403, refusal.code)
         self.assertEqual(-SIGTERM, members["m1"].stop())
 
     def test_startup_timeout_names_the_seeds_or_the_lock_that_it_waited_for(self):

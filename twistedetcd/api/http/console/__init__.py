@@ -33,6 +33,8 @@ class WebConsolePage(Page):
 
     path = b"/console"
     methods = (b"GET", b"HEAD")
+    # A browser requests scripts with an Origin.  They must load, so that a refused console can say why.
+    checks_origin = False
 
     def __init__(self, member: EtcdServer, origin_policy: OriginPolicy) -> None:
         super().__init__(member)
