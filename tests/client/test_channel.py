@@ -12,8 +12,9 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.channelcase import CALL_SECONDS, MEMBER_LIST, ChannelCase, failing_with, never_respond
-from tests.client.servers import Servers
+from tests.client.servers import MemoryDialer, Servers
 from tests.tiers import extended
+from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.pool import REDIAL_INTERVAL_SECONDS
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import (
@@ -192,6 +193,26 @@ class EndpointTests(ChannelCase):
         self.handlers[MEMBER_LIST] = lambda call, _: call.fail(Code.UNAVAILABLE, "not now")
         self.response_of(self.call())
         self.assertEqual(1, self.called_members()[-1])
+
+    def test_endpoint_sync_never_moves_a_client_with_tls_to_a_url_without(self) -> None:
+        def dial(target, *arguments):  # These members speak no TLS, and only the choice matters here.
+            return MemoryDialer(self.servers.network).connect(target._replace(scheme=""), *arguments)
+
+        both = ["http://member:2", "https://member:3"]
+        for given, uses_tls_by_default, advertised, expected in (
+            ("https://member:1", False, both, [3]),
+            ("member:1", True, both, [3]),
+            ("member:1", True, ["http://member:2"], [1]),
+            ("member:1", False, both, [2, 3]),
+            ("http://member:1", True, both, [2, 3]),
+        ):
+            listed = MemberListResponse(members=[{"name": "b", "clientURLs": advertised}]).SerializeToString()
+            self.handlers[MEMBER_LIST] = lambda call, _, listed=listed: call.reply(listed)
+            dependencies = ChannelDependencies(dial, self.clock, lambda: 0.5, uses_tls_by_default)
+            self.channel = NetworkChannel([given], dependencies, sync_seconds=60.0)
+            self.response_of(self.call())
+            self.assertEqual(expected, sorted(one.port for one in self.channel.balancer.endpoint_addresses))
+            self.channel.close()
 
 
 class RetryTests(ChannelCase):

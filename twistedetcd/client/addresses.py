@@ -25,6 +25,10 @@ class EndpointAddress(NamedTuple):
             return "localhost"
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
+    def uses_tls(self, by_default: bool) -> bool:
+        """Return whether connections to this endpoint use TLS; ``by_default`` applies if it has no scheme."""
+        return self.scheme in ("https", "unixs") if self.scheme else by_default
+
     def __str__(self) -> str:
         return f"{self.scheme}://{self.host}" if self.scheme in UNIX_SCHEMES else self.authority
 
