@@ -291,6 +291,24 @@ class PrefixTests(ClientCase):
         self.error_of(shop.get(b"a"), StoppedError)
         self.result(self.client.put(b"a", b"1"))
 
+    def test_prefixed_client_grants_only_keys_under_its_prefix(self) -> None:
+        self.result(self.client.add_role("r"))
+        inner = self.client.prefixed("shop/").prefixed("a/")
+        for outside in (
+            prefix(""),
+            prefix("a/"),
+            prefix("shop/"),
+            ("shop/a/", ""),
+            ("shop/a/", "shop/b"),
+            ("shop/b",),
+        ):
+            self.error_of(inner.grant_permission("r", "read", *outside), ValueError)
+        self.assertEqual([], list(self.result(self.client.role_permissions("r"))))
+        for inside in (prefix("shop/a/"), prefix("shop/a/b"), ("shop/a/key",)):
+            self.result(inner.grant_permission("r", "read", *inside))
+        self.result(self.client.prefixed("").grant_permission("r", "read", *prefix("")))
+        self.assertEqual(4, len(self.result(self.client.role_permissions("r"))))
+
 
 class WatchTests(ClientCase):
     """Watches and mirrors."""

@@ -217,7 +217,12 @@ class AdminClient:
         key: str | bytes,
         end: str | bytes | None = None,
     ) -> Deferred[None]:
-        """Give a role access to a key, or to the range [``key``, ``end``).  Namespaces do not apply."""
+        """
+        Give a role access to a key, or to the range [``key``, ``end``).
+
+        Raises:
+            ValueError: The client is prefixed, and the keys are not all under its prefix, which is not added.
+        """
         request = rpc.AuthRoleGrantPermissionRequest(
             name=role, perm=Permission(permType=access.upper(), **range_of(key, end))
         )
