@@ -82,7 +82,7 @@ class RealMemberTests(WrongPluginCase):
     def test_transport_without_optional_interfaces_passes_but_skips_the_new_member(self):
         self.assertEqual("", self.run_suite("members_agree_and_lose_nothing", peer_transport="plain"))
         reason = self.run_suite("member_joins_and_leaves", peer_transport="plain")
-        self.assertRegex(reason, "no member can join.*IHTTPCarrier.*'add a member' failed: m4 exited")
+        self.assertRegex(reason, "without IHTTPCarrier, no member can join")
 
     def test_transport_that_does_not_report_a_removal_fails_the_removal(self):
         message = "'remove a member' failed: waited .* m4 to exit"
@@ -90,9 +90,10 @@ class RealMemberTests(WrongPluginCase):
             PluginKit, "member_joins_and_leaves", message, peer_transport="silent-removal", wait_seconds=30
         )
 
-    def test_failed_join_is_not_skipped_for_other_plugins_than_transports(self):
+    def test_failed_join_is_not_skipped_if_the_transport_has_the_means(self):
         with mock.patch.object(ProcessCluster, "add", side_effect=AssertionError("m4 exited")):
-            self.assert_fails(PluginKit, "member_joins_and_leaves", "'add a member' failed", backend="lmdb")
+            for plugin in ({"backend": "lmdb"}, {"peer_transport": "framed"}):
+                self.assert_fails(PluginKit, "member_joins_and_leaves", "'add a member' failed", **plugin)
 
     def test_wal_that_commits_only_on_close_fails_the_kill(self):
         self.assert_step_fails("kill", wal="commit-on-close")

@@ -17,22 +17,28 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, suppress
 from hashlib import shake_128
 from http.client import HTTPConnection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
+from unittest import SkipTest
+from urllib.parse import urlsplit
+
+from twisted.internet.testing import MemoryReactorClock
 
 from twistedetcd import errors
 from twistedetcd.client import txn
+from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
+from twistedetcd.interfaces import IHTTPCarrier, IPeerNetworkFactory
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.sync import Client
 from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.processes import MemberProcess, ProcessCluster
-from twistedetcd.testing.rules import optional
 from twistedetcd.util.work import SLICE_KEYS
 
 if TYPE_CHECKING:
@@ -65,7 +71,7 @@ class PluginKit(_TestCaseBase):
     not durable, the snapshot to a lagging member and the restore are skipped.
 
     A second test adds a fourth member to a running cluster, and removes it.  For that, a peer transport needs
-    `twistedetcd.interfaces.IHTTPCarrier`.  If the member cannot join over your transport, the test skips, and
+    `twistedetcd.interfaces.IHTTPCarrier`.  Without that, the test skips, and
     its reason says what your users will lack.  All peer URLs are ``http://127.0.0.1:PORT``.
 
     An applier that declares ``changes_results`` may change writes, and may reject leases, large requests and
@@ -99,13 +105,13 @@ class PluginKit(_TestCaseBase):
 
     def test_member_joins_and_leaves(self) -> None:
         """A member that is added to a running cluster gets its data, and exits when it is removed."""
-        lack = "no member can join the cluster, and the cluster cannot manage itself"
-        # Only a peer transport may lack the means.  `PeerTransportKit` fails one that provides them wrongly.
-        joining = optional(f"{lack} (a peer transport needs IHTTPCarrier)")
         with self.__scenario() as scenario:
             scenario.run("start", scenario.start)
-            with joining if self.peer_transport else nullcontext():
-                scenario.run("add a member", scenario.add_member)
+            if self.peer_transport and (missing := scenario.find_missing_interface()):
+                raise SkipTest(
+                    f"without {missing}, no member can join the cluster, and the cluster cannot manage itself"
+                )
+            scenario.run("add a member", scenario.add_member)
             scenario.run("remove a member", scenario.remove_member)
 
     @contextmanager
@@ -264,6 +270,26 @@ class _Scenario:
         if self._changes_results:
             cluster.wait_until(lambda: all(map(_has_active_appliers, cluster.members)), "the applier")
         self._put_singly(b"first")
+
+    def find_missing_interface(self) -> str:
+        """Return the interface that the peer transport lacks for a join, if any.  The cluster must run."""
+        member, spec = self._cluster.members[0], self._suite.peer_transport
+        factory, options = select_plugin("--peer-transport", spec)
+        config = Config.from_options(
+            data_dir=member.data_dir,
+            peer_transport=spec,
+            listen_peer_urls=member.peer_url,
+            initial_advertise_peer_urls=member.peer_url,
+        )
+        if not IHTTPCarrier.providedBy(factory.open(config, MemoryReactorClock(), **options)):
+            return "IHTTPCarrier"
+        if not IPeerNetworkFactory.providedBy(factory):
+            url = urlsplit(member.peer_url)
+            try:
+                socket.create_connection((url.hostname, url.port or 0)).close()
+            except ConnectionRefusedError:
+                return "TCP or IPeerNetworkFactory"
+        return ""
 
     def add_member(self) -> None:
         """Add a fourth member, after so many writes that it needs a snapshot if the backend is durable."""
