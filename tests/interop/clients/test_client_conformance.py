@@ -180,7 +180,8 @@ class ClientSuite:
             await done(client.add_user(name, "secret"))
             await done(client.add_role(name))
             await done(client.grant_role(name, name))
-        await done(client.grant_permission("ann", "readwrite", "a"))
+        async with using(whole := self.connect(self.url)):  # ``client`` is confined to a prefix
+            await done(whole.grant_permission("ann", "readwrite", "a"))
         await done(client.enable_auth())
         ann, root = (self.connect(self.url, user=name, password="secret") for name in ("ann", "root"))
         async with using(ann), using(root):
