@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from itertools import islice
 from random import Random
 
 from hypothesis import strategies as st
@@ -151,6 +152,13 @@ class TreeTests(SynchronousTestCase):
         return str(
             self.assertRaises(SnapshotImageError, read, file_from_pages([*pages, root(total, **value)]))
         )
+
+    def test_reading_from_a_key_gives_the_same_pairs_as_skipping_to_it(self) -> None:
+        reader = DBSnapshotReader(file_of(DB_SNAPSHOT))
+        for bucket, content in EXPECTED_CONTENT.items():
+            for start in (*content, *(key + b"\0" for key in content), b"\0", b"\xff"):
+                expected = [pair for pair in sorted(content.items()) if pair[0] >= start][:2]
+                self.assertEqual(expected, list(islice(reader.pairs(bucket, start), 2)))
 
     def test_empty_bucket_stored_in_a_leaf_page_rather_than_inline_is_read_as_empty(self) -> None:
         data = file_from_pages([encode_leaf_page(2, []), root(3, key=BUCKET_HEADER_STRUCT.pack(2, 0))])

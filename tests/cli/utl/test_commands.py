@@ -396,7 +396,8 @@ class KilledMemberTests(UtlCase):
         for directory in killed, self.directory:
             database = f"{directory}/member/snap/db"
             for command in (
-                ("dump", directory, "", "--prefix"),
+                ("dump", directory, "", "--prefix", "--without-wal"),
+                ("dump", database, "", "--prefix"),
                 ("hashkv", database),
                 ("snapshot", "status", directory),
                 ("snapshot", "restore", database, "--skip-hash-check", f"--data-dir={directory}.restored"),
@@ -450,10 +451,11 @@ class KilledMemberTests(UtlCase):
                 raise OSError(errno.ENOTCONN, "the mount is dead", path)
             return real_stat(path, **options)
 
+        data_flag = f"--data-dir={self.directory}"
         with mock.patch("os.stat", stat):
             return [
-                self.run_command("export", f"{self.snapshot_path}.2", f"--data-dir={self.directory}"),
-                self.run_command("dump", self.directory, "", "--prefix"),
+                self.run_command("export", f"{self.snapshot_path}.2", data_flag, "--without-wal"),
+                self.run_command("dump", self.directory, "", "--prefix", "--without-wal"),
                 self.run_command("snapshot", "status", self.directory),
                 self.run_command("hashkv", f"{self.directory}/member/snap/db"),
             ]
@@ -467,28 +469,6 @@ class KilledMemberTests(UtlCase):
         for status, _, err in self.run_readers_with_dead_mount("member/snap"):
             self.assertNotEqual(0, status)
             self.assertIn("the mount is dead", err)
-
-    @inlineCallbacks
-    def test_export_warns_if_the_wal_may_hold_later_changes(self) -> Any:
-        """There is no warning after a clean stop."""
-        etcd = yield self.start_member(self.directory, "--backend-batch-interval=1h")
-        for number in range(3):
-            yield put(etcd, b"late", b"%d" % number)
-        copy = f"{self.directory}.copy"
-        shutil.copytree(self.directory, copy)
-        status, _, err = self.run_command("export", f"{copy}.1", f"--data-dir={copy}")
-        self.assertEqual(0, status)
-        self.assertRegex(err, "^[3-9] later changes are only in the WAL; start")
-        for segment in os.listdir(f"{copy}/member/wal"):
-            with open(f"{copy}/member/wal/{segment}", "r+b") as file:
-                file.write(b"\xff" * 100)
-        _, _, err = self.run_command("export", f"{copy}.2", f"--data-dir={copy}")
-        self.assertIn("cannot be read", err)
-        shutil.rmtree(f"{copy}/member/wal")
-        _, _, err = self.run_command("export", f"{copy}.3", f"--data-dir={copy}")
-        self.assertIn("There is no WAL in", err)
-        yield etcd.stopService()
-        self.run_successfully("export", f"{copy}.4", f"--data-dir={self.directory}")
 
 
 class ProgressBarTests(UtlCase):

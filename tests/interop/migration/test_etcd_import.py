@@ -127,6 +127,15 @@ class EtcdImportTests(SynchronousTestCase):
         run(script("twistedetcdutl"), "convert", f"--data-dir={self.etcd.data}", "--to=etcd")
         self.assertEqual(expected, content(self.etcd.start()))
 
+    def test_export_of_a_killed_etcd_has_the_writes_that_only_its_wal_has(self) -> None:
+        self.etcd.stop()
+        self.etcd.start("--backend-batch-interval=1h")
+        self.etcd.call("/etcdserverpb.KV/Put", PutRequest(key=b"late", value=b"only in the WAL"))
+        self.etcd.stop(signal.SIGKILL)
+        saved = self.etcd.directory / "saved"
+        run(script("twistedetcdutl"), "export", str(saved), f"--data-dir={self.etcd.data}")
+        self.assertIn("only in the WAL", run(script("twistedetcdutl"), "dump", str(saved), "late"))
+
     @if_long
     def test_import_and_export_refuse_the_directory_of_a_running_etcd(self) -> None:
         source, target = self.etcd.data, self.etcd.directory / "target"

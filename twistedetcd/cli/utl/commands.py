@@ -28,6 +28,10 @@ def _handler(name: str) -> Callable[[ParsedCommandLine], Any]:
 
 _AGE_TYPE = FlagValueType(parse_age_seconds)
 _DATA_DIR_FLAG = Flag("data-dir", TEXT_TYPE, "", "Data directory of a stopped member (required)")
+_WAL_READING_FLAGS = (
+    Flag("wal-dir", TEXT_TYPE, "", "The member's separate WAL directory, if it has one"),
+    Flag("without-wal", SERVER_SWITCH_TYPE, "false", "Leave out the writes that only the member's WAL has"),
+)
 _TARGET_VERSION_FLAG = Flag("target-version", TEXT_TYPE, "", "Storage version to set, such as 3.5 (required)")
 REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG)
 COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list", "dump")
@@ -118,12 +122,13 @@ COMMANDS = (
     Command(
         "dump",
         "<file> <key>",
-        "Print a snapshot's keys as JSON Lines, for twistedetcdctl revert --to-dump",
+        "Print the keys of a snapshot or a stopped member as JSON Lines, for twistedetcdctl revert --to-dump",
         _handler("dump:run_dump"),
         (
             Flag("match", TEXT_TYPE, "", "Select only keys that match this shell pattern; * also matches /"),
             Flag("prefix", SERVER_SWITCH_TYPE, "false", "Select every key that starts with <key>"),
             Flag("salvage", SERVER_SWITCH_TYPE, "false", "Print what is left of a damaged store, unverified"),
+            *_WAL_READING_FLAGS,
         ),
         example="dump backup.db /app/ --prefix",
     ),
@@ -185,7 +190,7 @@ COMMANDS = (
         "<file>",
         "Save a snapshot of a stopped member",
         _handler("maintenance:run_export"),
-        (_DATA_DIR_FLAG,),
+        (_DATA_DIR_FLAG, *_WAL_READING_FLAGS),
         example="export backup.db --data-dir=m1.etcd",
     ),
     Command(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import dropwhile
 from typing import Final
 
 from twistedetcd.errors import SnapshotImageError
@@ -62,18 +63,19 @@ class DBSnapshotReader:
         self.buckets = list(self._root_values_by_bucket)
         self.consistent_index = self._read_consistent_index() if META in self._root_values_by_bucket else 0
 
-    def pairs(self, bucket: bytes) -> Iterator[KeyValuePair]:
-        """Stream a bucket's pairs in key order; raise `SnapshotImageError` on reaching corruption."""
+    def pairs(self, bucket: bytes, start: bytes = b"") -> Iterator[KeyValuePair]:
+        """Stream a bucket's pairs from ``start`` in key order; raise `SnapshotImageError` at corruption."""
         value = self._root_values_by_bucket[bucket]
         where = f"in the bucket {bucket.decode(errors='backslashreplace')}"
         if len(value) < BUCKET_HEADER_STRUCT.size:
             raise self._tree_reader.corruption_error(where, "the bucket header is truncated")
         root, _ = BUCKET_HEADER_STRUCT.unpack_from(value)
-        return (
-            self._tree_reader.pairs(root, 0)
+        pairs = (
+            self._tree_reader.pairs(root, 0, start)
             if root
             else self._tree_reader.inline_bucket_pairs(where, value[BUCKET_HEADER_STRUCT.size :])
         )
+        return dropwhile(lambda pair: pair[0] < start, pairs) if start else pairs
 
     def check(self) -> None:
         """Read every record, and raise `SnapshotImageError` if the file is corrupt."""
