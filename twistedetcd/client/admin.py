@@ -20,7 +20,9 @@ from twistedetcd.files.small import replacing_file
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.auth_pb2 import Permission
+from twistedetcd.pb.snapshots import UNCONFIRMED_SNAPSHOT_WARNING, is_unconfirmed
 from twistedetcd.util.fsync import sync_directory
+from twistedetcd.util.logger import Logger
 from twistedetcd.util.windows import reject_windows
 
 if sys.platform != "win32":  # Only `AdminClient.snapshot` needs Unix.
@@ -37,6 +39,8 @@ FSYNC_INTERVAL_BYTES = 4 << 20
 
 def _as_url_list(urls: str | Iterable[str]) -> list[str]:
     return urls.split(",") if isinstance(urls, str) else list(urls)
+
+_log = Logger()
 
 
 class AdminClient:
@@ -73,6 +77,8 @@ class AdminClient:
             size += len(response.blob)
             if len(response.blob) > size % FSYNC_INTERVAL_BYTES:
                 file.sync()
+            if is_unconfirmed(response):
+                _log.warn(UNCONFIRMED_SNAPSHOT_WARNING)
 
         # Several downloads to one path may be in flight.
         with replacing_file(LOCAL_FILES, str(path), f"{path}.{token_hex(4)}.part") as file:

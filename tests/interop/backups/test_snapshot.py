@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 from signal import SIGKILL, SIGTERM
 from threading import Event, Thread
@@ -11,7 +12,9 @@ from typing import Any
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.servers import (
+    ENVIRONMENT,
     Server,
     etcdctls,
     open_channel,
@@ -20,6 +23,7 @@ from tests.interop.servers import (
     reference_tool,
     reference_version,
     run,
+    script,
 )
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import (
@@ -205,3 +209,16 @@ class InterruptedSnapshotTests(SynchronousTestCase):
         self.server.connect()
         self.assert_complete_snapshot()
         self.assertEqual(30, self.server.call(f"{KV}Range", RangeRequest(key=b"\0", range_end=b"\0")).count)
+
+
+class QuorumLossTests(ClusterCase):
+    def test_our_tool_warns_only_if_the_member_cannot_catch_up(self) -> None:
+        members = self.create_cluster(flags=FAST_ELECTIONS, tls=False)
+        members.start()
+        command = [script("twistedetcdctl"), f"--endpoints={members['m1'].endpoint}", "snapshot", "save"]
+        for stopped, is_warned in (("m2", False), ("m3", True)):
+            members.stop(stopped)
+            if not is_warned:
+                members.leader()
+            done = subprocess.run([*command, self.mktemp()], capture_output=True, text=True, env=ENVIRONMENT)
+            self.assertEqual((0, is_warned), (done.returncode, "may lack" in done.stderr), done.stderr)

@@ -25,6 +25,7 @@ from twistedetcd.pb.rpc_pb2 import (
     SnapshotRequest,
     SnapshotResponse,
 )
+from twistedetcd.pb.snapshots import UNCONFIRMED_SNAPSHOT_WARNING, is_unconfirmed
 
 _DOWNGRADE_ACTIONS = {
     "validate": DowngradeRequest.VALIDATE,
@@ -123,6 +124,8 @@ async def _download_snapshot(
             _require_free_space(directory, len(chunk.blob) + chunk.remaining_bytes)
         target.write(size, chunk.blob)
         size += len(chunk.blob)
+        if is_unconfirmed(chunk):
+            ctl.print_notice(f"Warning: {UNCONFIRMED_SNAPSHOT_WARNING}")
         report(min(size / (size + chunk.remaining_bytes or 1), UNFINISHED_FRACTION_MAX))
 
     # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
