@@ -96,6 +96,7 @@ def _restore(cluster: Cluster) -> Figures:
     path, config = cluster.directory / SNAPSHOT_FILE, cluster.new_config("restored")
     flags = [f"--name={config.name}", f"--data-dir={config.data}", f"--initial-cluster={config.cluster}"]
     flags.append(f"--initial-advertise-peer-urls={config.peer_url}")
+    flags.append("--bump-revision=0")  # so that both programs keep the history
     started = time.monotonic()
     cluster.run_tool(cluster.settings.utl, "snapshot", "restore", path, *flags)
     tool_seconds = time.monotonic() - started

@@ -100,7 +100,8 @@ def _restore_and_compact(
     children: ChildProcesses, program: Program, snapshot: Path, keys: int
 ) -> list[float]:
     [config] = member_configs(snapshot.with_name("restored"), 1)
-    seconds = run([*program.tool("utl"), "snapshot", "restore", str(snapshot), *membership_flags(config)])
+    flags = [*membership_flags(config), "--bump-revision=0"]  # The compaction below needs the history.
+    seconds = run([*program.tool("utl"), "snapshot", "restore", str(snapshot), *flags])
     server = Server(children, program, config)
     figures = [seconds + _wait_until_serving(server, keys), *_compact(server, program, is_cold=True)]
     server.stop(signal.SIGKILL)

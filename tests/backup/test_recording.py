@@ -167,10 +167,10 @@ class ConfirmationTests(RecordingCase):
 
 
 class MissingWritesTests(RecordingCase):
-    def check(self, revision=501, cluster_id="c", member_id="1", term=3, is_sole_voter=True):
+    def check(self, revision=501, cluster_id="c", member_id="1", term=3, is_sole_voter=True, bump=(0, 0)):
         self.member.cluster_id, self.member.clustering.peer_ids = 12, lambda: [2]
         self.member.node.raft = Mock(term=3, is_sole_voter=is_sole_voter)
-        check = MissingWritesCheck(self.member, "/backups", key_file="")
+        check = MissingWritesCheck(self.member, "/backups", key_file="", bump=bump)
         self.loop.on_raft_entry[-1](Entry(term, 1001))
         check.compare(
             [
@@ -185,6 +185,12 @@ class MissingWritesTests(RecordingCase):
             with captured_logs() as events:
                 self.check(revision)
             self.assertEqual(revision == 501, bool(events))
+
+    def test_bump_hides_no_lost_writes_until_the_cluster_has_written(self):
+        [warning] = self.check(revision=401, bump=(400, 500)).warnings(60)
+        self.assertIn("continued from revision 400", warning.message)
+        self.assertEqual([], list(self.check(revision=400, bump=(400, 500)).warnings(60)))
+        self.assertEqual([], list(self.check(revision=401, bump=(400, 499)).warnings(60)))
 
     def test_only_a_sole_voter_that_began_below_its_own_backup_has_lost_writes(self):
         for change in (

@@ -15,6 +15,7 @@ from tests.tiers import extended
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.backup import segments
 from twistedetcd.backup.names import NO_PREDECESSOR, parse_segment_names
+from twistedetcd.backup.records import write_pruned_revision
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backups import BackupArchive
 from twistedetcd.cluster.member import Member
@@ -128,6 +129,30 @@ class RestoreTests(BackupCase):
         utl("backup", "restore", self.source, "--data-dir", path, "--bump-revision=100", "--mark-compacted")
         self.assertEqual(103, json.loads(utl("snapshot", "status", path, "-w", "json"))["revision"])
 
+    def test_default_bump_passes_the_highest_revision_without_doubling_it(self):
+        self.start()
+        self.put(2)
+        for highest in 3, 5 * 10**9:
+            write_pruned_revision(self.target, "", highest)
+            path = self.mktemp()
+            notices = utl("backup", "restore", self.source, "--to=2", f"--data-dir={path}", stderr=True)
+            self.assertNotIn("Warning", notices)
+            status = json.loads(utl("snapshot", "status", path, "-w", "json"))
+            self.assertEqual(highest + 10**9, status["revision"])
+
+    def test_several_members_and_a_file_are_told_the_bump_if_a_billion_is_too_small(self):
+        self.start()
+        self.put(2)
+        write_pruned_revision(self.target, "", 10**9 + 2)
+        cluster = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381"
+        flags = "--bump-revision=2000000000 --mark-compacted"
+        self.assertIn(flags, self.failed_restore_errors("--to=2", cluster))
+        self.assertIn(flags, self.restore_notices("--to=2"))
+        for given, revision in (["--to=2", *flags.split()], 2 * 10**9 + 2), ([], 10**9 + 3):
+            path = self.mktemp()
+            utl("backup", "restore", self.source, cluster, f"--data-dir={path}", *given)
+            self.assertEqual(revision, json.loads(utl("snapshot", "status", path, "-w", "json"))["revision"])
+
     def test_restore_rejects_revisions_or_times_outside_the_backup_and_conflicting_flags(self):
         self.assertIn("no backups found", self.failed_restore_errors())
         self.start()
@@ -218,7 +243,10 @@ class RestoreTests(BackupCase):
         self.put(2)
         self.assertNotIn("Warning", self.restore_notices())
         self.assertIn("--to is empty", self.restore_notices("--to="))
-        self.assertRegex(self.restore_notices("--to=2"), "reuse revisions up to 3.* --mark-compacted")
+        self.assertNotIn("Warning", self.restore_notices("--to=2"))
+        flags = "--to=2", f"--data-dir={self.mktemp()}", "--bump-revision=0"
+        notices = utl("backup", "restore", self.source, *flags, stderr=True)
+        self.assertRegex(notices, "reuse revisions up to 3.* --bump-revision=1000000001 --mark-compacted")
         flags = "--to=2", f"--data-dir={self.mktemp()}", "--bump-revision=1", "--mark-compacted"
         self.assertNotIn("Warning", utl("backup", "restore", self.source, *flags, stderr=True))
 

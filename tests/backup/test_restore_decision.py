@@ -235,9 +235,14 @@ class DecisionTests(SynchronousTestCase):
         for situation, reason in waits:
             text = explain_wait(CONFIG, situation, reason)
             self.assertTrue(text)
-            for command in re.findall("`twistedetcdutl (?:recover|\\w+ restore) .*?`", text):
-                bump = int(re.search(r"--bump-revision=(\d+) --mark-compacted", command)[1])
-                self.assertGreater(bump, situation.target.highest_revision)
+            highest = situation.target.highest_revision
+            for command, name in re.findall("(`twistedetcdutl (recover|\\w+ restore) .*?`)", text):
+                bumps = re.findall(r"--bump-revision=(\d+) --mark-compacted", command)
+                if name == "backup restore":  # which finds the highest revision by itself
+                    self.assertNotIn("--bump-revision", command)
+                else:
+                    start = 0 if name == "recover" else situation.unlinked_snapshot.revision
+                    self.assertEqual([str(highest + 10**9 - start)], bumps)
 
     def test_the_command_for_a_missing_snapshot_restores_the_parent(self):
         text = explain_wait(CONFIG, given(PARENT, YOUNG_CHILD), Reason.NO_SNAPSHOT)

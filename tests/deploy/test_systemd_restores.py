@@ -59,7 +59,7 @@ class ManualRestoreTests(HostsCase):
         self.follow("Moving data aside", *HOSTS)
         self.reset_data_directory("m1")
         restore, start = commands_of("Restoring a snapshot file")
-        self.on("m1", restore.replace("NUMBER", str(1_000_000_000 + revision)), start)
+        self.on("m1", restore, start)
         self.start("m2", "m3")
         self.assert_healthy()
         self.assertGreater(self.put("blue"), revision)

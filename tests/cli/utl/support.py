@@ -17,7 +17,7 @@ from twistedetcd.service import EtcdService
 
 PEER_URL_PREFIX = "http://127.0.0.1:238"
 STDERR_PATTERNS = {
-    "restore": "^(added member .*\n)+(restore every member .*\n)?restored snapshot .*$",
+    "restore": "^(added member .*\n)+(restore every member .*\n)?(raised .*\n)?restored snapshot .*$",
     "defrag": "^finished defragmenting directory .*$",
     "migrate": "^(updated storage version|storage version up-to-date): .*$",
     "convert": "^converted .*$",

@@ -81,19 +81,18 @@ class StatusTests(UtlCase):
             reason = self.run_expecting_error(*command.split(), self.snapshot_path)
             self.assertTrue(reason.startswith(f"{self.snapshot_path}: the store is damaged"), reason)
 
-    def test_status_warns_about_a_wrong_or_missing_digest(self) -> None:
-        """The exit status stays 0, as with etcdutl."""
+    def test_status_fails_for_a_changed_value_or_a_cut_digest_and_only_warns_without_a_digest(self) -> None:
         with open(self.snapshot_path, "rb") as file:
             original = file.read()
-        for content, reason in (
-            (original.replace(b"v29", b"w29"), "sha256"),
-            (original[:-32], "missing hash"),
-        ):
+        for content in original.replace(b"v29", b"w29"), original[:-1]:
             with open(self.snapshot_path, "wb") as file:
                 file.write(content)
-            status, out, err = self.run_command("snapshot", "status", self.snapshot_path, "-wjson")
-            self.assertEqual((0, 32), (status, json.loads(out)["revision"]))
-            self.assertRegex(err, f"^Warning: .*{reason}")
+            self.assertIn("is damaged", self.run_expecting_error("snapshot", "status", self.snapshot_path))
+        with open(self.snapshot_path, "wb") as file:
+            file.write(original[:-32])
+        status, out, err = self.run_command("snapshot", "status", self.snapshot_path, "-wjson")
+        self.assertEqual((0, 32), (status, json.loads(out)["revision"]))
+        self.assertRegex(err, "^Warning: .*missing hash")
 
     def test_sizes_are_printed_in_human_readable_decimal_units(self) -> None:
         sizes = {
@@ -119,7 +118,7 @@ class ArgumentTests(UtlCase):
             "snapshot status missing -w yaml": (4, "unsupported output format"),
             "wal verify missing -w json": (4, "unsupported output format"),
             "snapshot restore missing --backend=memory": (1, "stat missing: no such file or directory"),
-            "snapshot restore x --mark-compacted": (128, "--mark-compacted required if --revision-bump > 0"),
+            "snapshot restore x --bump-revision=1": (128, "--mark-compacted required if --revision-bump > 0"),
             "snapshot restore x --name=y": (
                 1,
                 'couldn\'t find local name "y" in the initial cluster configuration',
@@ -186,7 +185,7 @@ class SnapshotRestoreTests(UtlCase):
     @inlineCallbacks
     def test_restored_member_has_all_data_and_accepts_writes(self) -> Any:
         """The old membership is gone, and a second restore into the same directory is refused."""
-        directory = self.restore_snapshot("new")
+        directory = self.restore_snapshot("new", "--bump-revision=0")
         self.assertEqual(
             f'data-dir "{directory}" not empty or could not be read',
             self.run_expecting_error("snapshot", "restore", self.snapshot_path, f"--data-dir={directory}"),

@@ -111,7 +111,7 @@ class RestoreTests(HistoryCase):
     def test_term_starts_at_one_without_a_bump_or_in_a_larger_cluster(self):
         """With a higher term, a member that is restored by mistake would depose the running leader."""
         one_of_three = self.restore_member(1, "--bump-revision=1000", "--mark-compacted")
-        for directory in self.restore_snapshot("single"), one_of_three:
+        for directory in self.restore_snapshot("single", "--bump-revision=0"), one_of_three:
             self.assertEqual(1, read_wal(DataDirectory(directory).wal, 0).hard_state.term)
 
 
@@ -274,7 +274,7 @@ class RevisionBumpTests(HistoryCase):
     def test_dry_run_and_refused_flags_change_nothing(self):
         before = read_surviving_member(self.directory)
         self.assertIn("rises by 5.", self.run_successfully("recover", self.directory, "--bump-revision=5"))
-        for flag in ("--mark-compacted", f"--bump-revision={2**63}"):
+        for flag in ("--mark-compacted=false", f"--bump-revision={2**63}"):
             self.run_expecting_error("recover", self.directory, "--yes", flag, status=128)
         self.assertEqual(before, read_surviving_member(self.directory))
 

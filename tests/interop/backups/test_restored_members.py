@@ -29,12 +29,13 @@ class NativeProtocolTests(ClusterCase):
         self.create_cluster(flags=[*FAST_ELECTIONS, f"--peer-transport={self.transport}"], tls=False)
         return paths
 
-    def restore(self, name, path, *tool):
+    def restore(self, name, path, *tool, flags=()):
         members = self.members
         run(
             *(tool or [script("twistedetcdutl")]),
             *("snapshot", "restore", path, f"--name={name}", f"--data-dir={members[name].data}"),
             members.initial_cluster_flag,
+            *flags,
             f"--initial-advertise-peer-urls={members.peer_url(name)}",
         )
 
@@ -62,13 +63,25 @@ class NativeProtocolTests(ClusterCase):
         self.assertRaises(grpc.RpcError, self.members["m1"].call, RANGE, RangeRequest(key=b"k"), 1)
 
     @if_long
-    def test_members_that_etcdutl_and_0_3_0_restored_are_not_refused(self):
+    def test_member_that_etcdutl_restored_is_refused_after_a_default_bump(self):
+        [path] = self.save_snapshots(1)
+        self.restore("m1", path)
+        self.restore("m2", path)
+        self.restore("m3", path, reference_tool("etcdutl"))
+        odd = self.members["m3"]
+        odd.run()
+        self.members.start("m1", "m2")
+        wait_until(lambda: "mismatch" in odd.log.read_text(), "the refusal", odd.log)
+        self.assertNotIn(READY, odd.log.read_bytes())
+
+    @if_long
+    def test_members_that_etcdutl_and_0_3_0_restored_are_not_refused_without_a_bump(self):
         [path] = self.save_snapshots(1)
         old = unpack_release(Path(self.mktemp()).absolute(), "0.3.0")
         program = (
             f"import sys; sys.path.insert(0, {str(old)!r}); import twistedetcd.cli.utl.main as m; m.main()"
         )
-        self.restore("m1", path)
+        self.restore("m1", path, flags=["--bump-revision=0"])
         self.restore("m2", path, reference_tool("etcdutl"))
         self.restore("m3", path, sys.executable, "-c", program)
         histories = [

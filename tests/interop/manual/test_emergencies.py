@@ -52,7 +52,6 @@ SECTIONS_TESTED_ELSEWHERE = (
     "On Kubernetes",  # in tests.deploy
 )
 NAMES = ("m1", "m2", "m3")
-BUMP = ("--bump-revision=1000000000", "--mark-compacted")
 FLAGS = (
     "--heartbeat-interval=30",
     "--election-timeout=300",
@@ -264,7 +263,7 @@ class Emergencies:
             members.change_peer_ports(reused_ports)
         plan = self.utl("recover", *(members[name].data for name in NAMES))
         [newest] = [name for name in NAMES if f"With --yes {members[name].data} " in plan]
-        self.utl("recover", members[newest].data, "--yes")
+        self.utl("recover", members[newest].data, "--yes", "--bump-revision=0")
         members[newest].start()
         *_, (update, _) = steps_of("emergencies.md", "All members have new addresses")
         update = update.replace("https://10.0.1.1:2380", members.peer_url(newest))
@@ -298,7 +297,7 @@ class Emergencies:
 
     def restore_file(self, name, cluster):
         self.utl(
-            *("snapshot", "restore", self.scratch / "backup.db", *self.storage, *BUMP),
+            *("snapshot", "restore", self.scratch / "backup.db", *self.storage),
             f"--data-dir={self.members[name].data}",
             f"--name={name}",
             f"--initial-advertise-peer-urls={self.members.peer_url(name)}",

@@ -217,6 +217,7 @@ class EtcdImportTests(SynchronousTestCase):
         self.addCleanup(ours.clean_up)
         flags = [f"--{name}={ours.flag(name)}" for name in ("name", "initial-advertise-peer-urls")]
         flags.append(f"--initial-cluster=m1={ours.flag('initial-advertise-peer-urls')}")
+        flags.append("--bump-revision=0")  # so that the histories can be compared
         run(script("twistedetcdutl"), "snapshot", "restore", saved, f"--data-dir={ours.data}", *flags)
         ours.start()
         self.compare(ours, expected)

@@ -16,6 +16,7 @@ from tests.interop.storm.client import ALL_KEYS, Client
 from tests.interop.storm.cluster import StormCluster
 from tests.interop.storm.ledger import Ledger
 from tests.interop.storm.snapshots import observe_snapshot
+from twistedetcd.backup.restore_decision import REVISION_BUMP
 from twistedetcd.pb import rpc_pb2 as pb
 
 RETRY_SECONDS = 0.2
@@ -80,7 +81,7 @@ def _verify_restore(cluster: StormCluster, ledger: Ledger, snapshot: bytes) -> N
         response = server.start().call(RANGE, pb.RangeRequest(**ALL_KEYS))
     finally:
         server.stop(SIGKILL)
-    ledger.observe("a restored snapshot", response.header.revision, response.kvs)
+    ledger.observe("a restored snapshot", response.header.revision - REVISION_BUMP, response.kvs)
 
 
 def examine(cluster: StormCluster, ledger: Ledger, clients: Sequence[Client]) -> None:

@@ -42,12 +42,20 @@ NEW_MEMBER_FLAGS = (
     Flag("wal", TEXT_TYPE, "segments", "WAL type, in the syntax of the server's --wal"),
 )
 MARK_COMPACTED_FLAG = Flag(
-    "mark-compacted", SERVER_SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"
+    "mark-compacted",
+    SERVER_SWITCH_TYPE,
+    "false",
+    "Compact at the new revision; the default without --bump-revision",
 )
 RESTORE_FLAGS = (
     *NEW_MEMBER_FLAGS,
     Flag("skip-hash-check", SERVER_SWITCH_TYPE, "false", "Accept a file whose SHA-256 is missing or wrong"),
-    Flag("bump-revision", SERVER_UINT_TYPE, "0", "Add this number to the revision; needs --mark-compacted"),
+    Flag(
+        "bump-revision",
+        SERVER_UINT_TYPE,
+        "1000000000",
+        "Add this to the revision; needs --mark-compacted. 0 keeps the old revisions",
+    ),
     MARK_COMPACTED_FLAG,
     Flag(
         "initial-memory-map-size", SERVER_UINT_TYPE, "0", "Ignored; accepted for compatibility with etcdutl"

@@ -201,7 +201,12 @@ COMMANDS = (
         (
             Flag("yes", SERVER_SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),
             Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directories, comma-separated, in the same order"),
-            Flag("bump-revision", SERVER_UINT_TYPE, "0", "Add this number to the revision"),
+            Flag(
+                "bump-revision",
+                SERVER_UINT_TYPE,
+                "1000000000",
+                "Add this to the revision, by default only if writes may be lost. 0 keeps the old revisions",
+            ),
             MARK_COMPACTED_FLAG,
         ),
         example="recover m1.etcd m2.etcd",

@@ -17,6 +17,11 @@ def has_sha256_trailer(path: str) -> bool:
     return os.path.getsize(path) % _SECTOR_BYTES == SHA256_TRAILER_BYTES
 
 
+def ends_with_whole_page(path: str) -> bool:
+    """Return whether a file has the size of a bare database, such as a copy of a member's ``db``."""
+    return not os.path.getsize(path) % _SECTOR_BYTES
+
+
 def verify_sha256_trailer(path: str) -> None:
     """
     Check the SHA-256 at the end of a snapshot.

@@ -1,9 +1,10 @@
-"""Lets a command clean up when a signal asks it to stop."""
+"""Lets a command clean up, or finish its changes, when a signal asks it to stop."""
 
 from __future__ import annotations
 
 import signal
 from contextlib import ExitStack
+from contextvars import ContextVar
 from threading import current_thread, main_thread
 
 
@@ -40,3 +41,31 @@ class Interruptions:
         if not self._is_ignoring:
             self.ignore()
             raise KeyboardInterrupt
+
+
+class RunningCommand(ExitStack):
+    """The context of one command, which knows whether an interruption would leave everything as it was."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_changed = False
+
+    def __enter__(self) -> RunningCommand:
+        self.callback(_running_command.reset, _running_command.set(self))
+        return self
+
+
+_running_command: ContextVar[RunningCommand | None] = ContextVar("running_command", default=None)
+
+
+def note_change() -> None:
+    """Record that the command is about to change something.  It can still be interrupted."""
+    if (command := _running_command.get()) is not None:
+        command.has_changed = True
+
+
+def finish_command() -> None:
+    """Like `note_change`, but ignore the signals until the command ends.  Does nothing outside a command."""
+    if (command := _running_command.get()) is not None:
+        command.enter_context(Interruptions()).ignore()
+    note_change()

@@ -19,6 +19,7 @@ from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.cli.utl.arguments import ParsedCommandLine
 from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL
+from twistedetcd.cli.utl.interruptions import RunningCommand
 from twistedetcd.cli.utl.printing import OUTPUT_FORMATS
 from twistedetcd.cli.utl.waiting import COMMANDS_THAT_WAIT, retry_while_locked
 from twistedetcd.errors import EtcdError, MemberError
@@ -42,6 +43,11 @@ def main() -> None:
 
 def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
     """Execute the arguments after the program name, and return the exit status."""
+    with RunningCommand() as command:
+        return _run_and_report(argv, program, command)
+
+
+def _run_and_report(argv: Sequence[str], program: str, command: RunningCommand) -> int:
     try:
         text = _execute_command(argv, program)
     except UnknownCommandError as error:
@@ -56,7 +62,8 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
         path_prefix = f"{error.filename}: " if error.filename else ""
         return _print_error_message(f"{path_prefix}{error.strerror or error}")
     except KeyboardInterrupt:
-        return _print_error_message("interrupted; nothing has changed", 130)
+        outcome = "some or all of the changes were made" if command.has_changed else "nothing has changed"
+        return _print_error_message(f"interrupted; {outcome}", 130)
     if text:
         print(text, flush=True)
     return 0

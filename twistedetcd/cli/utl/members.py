@@ -11,6 +11,7 @@ from twisted.internet.defer import execute
 
 from twistedetcd.backends.lmdb import is_lmdb_file
 from twistedetcd.cli.progress import ProgressCallback
+from twistedetcd.cli.utl.interruptions import finish_command
 from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import parse
@@ -133,3 +134,4 @@ def stage_member_data_dir(
     with DataDirectory(data_dir, wal_dir).staging_member_directory() as staged:
         select_wal(wal, staged.files, staged.wal)  # The WAL is written last; report a typing error now.
         yield StagedDataDirectory(staged, wal)
+        finish_command()

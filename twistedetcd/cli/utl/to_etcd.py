@@ -25,6 +25,7 @@ from twistedetcd.cli.utl.convert import (
     locate_active_store,
     write_bbolt_file,
 )
+from twistedetcd.cli.utl.interruptions import finish_command
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.wal_conversion import rewrite_wal
 from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
@@ -94,6 +95,7 @@ def convert_to_etcd(
             if not has_segments:
                 disk.wal.close()
                 rewrite_wal(disk.directory, DEFAULT_WAL)
+            finish_command()
             activate_staged_etcd_database(directory)
         finally:
             directory.files.remove(temporary)

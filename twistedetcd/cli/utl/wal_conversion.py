@@ -8,6 +8,7 @@ import shlex
 from contextlib import ExitStack, closing
 
 from twistedetcd.backends.checksummed import ChecksummedBackend
+from twistedetcd.cli.utl.interruptions import finish_command
 from twistedetcd.cli.utl.members import offline_wal_options
 from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.errors import ConfigError, MemberError
@@ -133,6 +134,7 @@ def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
                 copy = wal.read_all()  # also makes a buffered hard state durable
             if _digest(copy) != digest:
                 raise MemberError(f"the copy of the WAL in {directory.wal} differs; the WAL was not changed")
+            finish_command()
     finish_wal_replacement(files, directory.wal)
 
 
