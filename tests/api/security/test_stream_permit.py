@@ -17,7 +17,7 @@ from twistedetcd.auth.store import AuthStore
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import AccessChangedError, PermissionDeniedError
 from twistedetcd.pb.auth_pb2 import Permission
-from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, WatchRequest, WatchResponse
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnRequest, WatchRequest, WatchResponse
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -164,6 +164,12 @@ class DeliveryRules:
 
 
 class WatchCase(StreamCase):
+    def assert_ended(self, call):
+        """A watch may get progress notifications before the end, but no event."""
+        for response in map(WatchResponse.FromString, call.messages()):
+            self.assertFalse(response.events)
+        super().assert_ended(call)
+
     def open(self, token):
         return self.watch(token)
 
@@ -181,7 +187,27 @@ class WatchTests(DeliveryRules, WatchCase):
         self.running.pump(0.1)
         self.assert_ended(call)
 
-    def test_progress_is_not_reported_after_a_new_password(self):
+    def test_each_watch_learns_where_to_resume_without_a_gap_or_a_repetition(self):
+        self.permit(b"a", b"b")
+        call = self.open(self.token)
+        revoked_id, changed_id, idle_id = 0, 1, 2
+        self.add_watch(call, key=b"a")
+        self.add_watch(call, key=b"a-idle")
+        call.messages()
+        self.auth.revoke_permission("ann", b"k", b"l")
+        self.send_as_root(
+            "Txn", TxnRequest(success=[{"request_put": {"key": key}} for key in (b"k/1", b"a")])
+        )
+        responses = list(map(WatchResponse.FromString, call.messages()))
+        revision = self.member.store.revision
+        self.assertEqual([changed_id], [one.watch_id for one in responses if one.events])
+        self.assertEqual(
+            {revoked_id: revision - 1, changed_id: revision, idle_id: revision},
+            {one.watch_id: one.header.revision for one in responses},
+        )
+        self.assert_ended(call)
+
+    def test_progress_request_ends_the_stream_after_a_new_password(self):
         requested = self.open(self.token)
         periodic = self.watch(self.token, progress_notify=True)
         self.auth.change_password("ann", b"new")
@@ -217,7 +243,8 @@ class WatchTests(DeliveryRules, WatchCase):
         self.write(b"m")
         self.write(b"x")
         self.assertEqual((1, None), (len(single.messages()), single.status))
-        self.assertEqual(([], ACCESS_CHANGED), (open_ended.messages(), open_ended.status))
+        self.assertNotIn(b"secret", b"".join(open_ended.messages()))
+        self.assertEqual(ACCESS_CHANGED, open_ended.status)
 
     def test_change_of_users_costs_one_check_per_delivery_however_many_watches_are_open(self):
         call = self.open(self.token)
@@ -246,7 +273,7 @@ class WatchTests(DeliveryRules, WatchCase):
         self.write()
         self.auth.revoke_role("ann", "ann")
         self.write()
-        self.assertEqual([0, 1], [len(response.events) for response in responses])
+        self.assertEqual(1, sum(len(response.events) for response in responses))
         self.failureResultOf(stream.ended, AccessChangedError)
 
     def test_streams_that_one_change_ends_are_logged_once(self):
