@@ -95,6 +95,14 @@ class ClocksTests(SynchronousTestCase):
             self.drift_warnings(offset, latency)
             self.assertAlmostEqual(lead_seconds, self.clocks.lead_seconds(), places=3)
 
+    def test_peer_that_was_down_at_the_start_is_probed_as_soon_as_it_is_reached(self) -> None:
+        self.offset, self.peers.error = -60.0, TimeoutError()
+        self.clocks.start()
+        self.peers.error = None
+        self.clocks.on_peer_reached(2)
+        self.clock.pump([0, 0])
+        self.assertAlmostEqual(60, self.clocks.lead_seconds(), places=3)
+
     def test_unreachable_or_outdated_peer_causes_no_drift_warning(self) -> None:
         self.drift_warnings(3600)
         for error in (TimeoutError(), UnsupportedError("this member does not answer 'time'")):
