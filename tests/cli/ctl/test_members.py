@@ -195,6 +195,22 @@ class EndpointTests(StubChannelCase):
             "http://m1:2379, 5, 3\nhttp://m2:2379, 5, 3\n", self.run_ok("endpoint --cluster hashkv")
         )
 
+    def test_cluster_flag_sends_a_login_without_tls_only_if_the_endpoints_do(self) -> None:
+        both = rpc.Member(ID=1, name="m1", clientURLs=["http://m1:1", "https://m1:2"])
+        hashed = rpc.HashKVResponse(hash=5)
+        self.stub_responses(MemberList=rpc.MemberListResponse(members=[both]), HashKV=hashed)
+        for flags, is_plain_used in (
+            ("--user=a:b --endpoints=https://a:1", False),
+            ("--user=a:b --endpoints=a:1 --cacert=ca.pem", False),
+            ("--user=a:b --endpoints=a:1", True),
+            ("--endpoints=https://a:1", True),
+        ):
+            output = self.run_ok(f"endpoint hashkv --cluster {flags}")
+            self.assertEqual((True, is_plain_used), ("https://m1:2" in output, "http://m1:1" in output))
+        self.stub_responses(MemberList=rpc.MemberListResponse(members=[both, member(2, "m2")]))
+        result = self.run_line("endpoint hashkv --cluster --user=a:b --endpoints=https://a:1")
+        self.assertIn("member 2 advertises no client URL with TLS", result.errors)
+
     def test_endpoint_health_fails_on_alarm_but_not_on_permission_denied(self) -> None:
         denied = EtcdError.told(Code.PERMISSION_DENIED, "etcdserver: permission denied")
         self.stub_responses(Range=denied, Alarm=rpc.AlarmResponse())

@@ -127,3 +127,9 @@ def format_json_log_line(level: str, message: str, value: str, name: str = "envi
     now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
     line = {"level": level, "ts": now, "msg": message, name: value}
     return json.dumps(line, ensure_ascii=False, separators=(",", ":"))
+
+
+def uses_tls_by_default(settings: Mapping[str, Any]) -> bool:
+    """Return whether the global flags ask for TLS at an endpoint without a scheme."""
+    tls_flags = ("cert", "cacert", "insecure-skip-tls-verify")
+    return any(settings[name] for name in tls_flags) or not settings["insecure-transport"]
