@@ -14,9 +14,10 @@ After a crash in steps 2 or 3, the next process that looks for the WAL continues
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 
+from twistedetcd.errors import MemberError
 from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree, unused_path
 from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.interfaces import IFiles
@@ -29,12 +30,19 @@ Only the operator deletes them, because a plugin's files cannot be told from oth
 """
 WAL_BEFORE_RESTORE_NAME = ".wal-before-restore"
 """Keeps the old WAL that would have undone a restore, once the operator has moved it aside."""
+CREATION_LOCK_FILE_NAME = "creating.tmp"
+"""Locked while a member creates a WAL in a separate directory.  Its suffix makes it no part of a WAL."""
 _PARTIAL, _COMPLETE, _MOVING = ".new-wal-partial", ".new-wal-complete", ".new-wal-moving"
 
 
 def list_wal_files(files: IFiles, directory: str) -> list[str]:
     """Return the names in a WAL directory that belong to its WAL."""
-    return [name for name in files.list(directory) if not name.startswith(".") and name != "lost+found"]
+    return [name for name in files.list(directory) if is_wal_file(name)]
+
+
+def is_wal_file(name: str) -> bool:
+    """Return whether a name in a WAL directory belongs to its WAL."""
+    return not name.startswith(".") and name != "lost+found"
 
 
 def is_kept_old_wal(name: str) -> bool:
@@ -48,6 +56,32 @@ def remove_wal_file(files: IFiles, path: str) -> None:
         files.remove(path)
     except (IsADirectoryError, PermissionError):  # macOS raises the second for a directory
         files.remove_directory(path)
+
+
+@contextmanager
+def holding_creation_lock(files: IFiles, directory: str, has_wal: Callable[[], bool]) -> Iterator[None]:
+    """
+    Keep other members from creating a WAL in a directory, or raise `MemberError` if another came first.
+
+    The lock is on a file, because a WAL plugin may lock the directory itself.  The file is removed only once
+    a WAL exists.  So a member that locks a removed file, or a second file of that name, finds that WAL.
+    """
+    path = os.path.join(directory, CREATION_LOCK_FILE_NAME)
+    taken = f"another member is using the WAL directory {directory}; give each member its own --wal-dir"
+    make_directory(files, directory)
+    with suppress(FileExistsError):
+        files.open(path, create=True).close()
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(closing(files.open(path))).lock()
+        except (BlockingIOError, FileNotFoundError):
+            raise MemberError(taken) from None  # A start would take that cause for a reason to wait.
+        is_taken = has_wal()
+        if not is_taken:
+            yield
+    files.remove(path)
+    if is_taken:
+        raise MemberError(taken)
 
 
 @contextmanager
