@@ -11,12 +11,13 @@ from unittest.mock import Mock
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Writer
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.memory import MemoryBackend
-from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.errors import MemberError, StoppedError, StoreDamagedError
 from twistedetcd.files.space import WAL_RESERVE_BYTES, free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import IBackend, IReadTransaction, Work
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
@@ -143,6 +144,36 @@ class SnapshotCreationTests(SynchronousTestCase):
             self.clock.advance(0)
         self.successResultOf(installed)
         self.assertEqual([[b"old", b"old"], [b"new", b"new"]], [values for values, _ in groupby(seen)])
+
+    def begin_damaged_download(self) -> tuple[Any, list[Failure]]:
+        """Return a snapshot whose chunks are damaged, and the list of the damage that is reported."""
+
+        def chunks() -> None:
+            raise StoreDamagedError("a record is damaged")
+
+        def prepare_snapshot(images: FakeImages, view: IReadTransaction) -> Work[Any]:
+            yield
+            return SimpleNamespace(size_bytes=0, chunks=chunks)
+
+        self.patch(FakeImages, "prepare_snapshot", prepare_snapshot)
+        reported: list[Failure] = []
+        self.snapshot_transfer.on_damage_found.append(reported.append)
+        created = self.snapshot_transfer.create_db_snapshot()
+        self.clock.advance(0)
+        return self.successResultOf(created)[1], reported
+
+    def test_damage_is_reported_only_if_no_installation_has_replaced_the_store_since(self) -> None:
+        old_image, reported = self.begin_damaged_download()
+        installed = self.receive_and_install()
+        self.clock.advance(0)
+        self.successResultOf(installed)
+        self.assertRaises(StoreDamagedError, list, old_image.chunks())
+        self.clock.advance(0)
+        self.assertEqual([], reported)
+        new_image, reported = self.begin_damaged_download()
+        self.assertRaises(StoreDamagedError, list, new_image.chunks())
+        self.clock.advance(0)
+        self.assertEqual(1, len(reported))
 
     def test_cancelled_snapshot_leaves_no_open_read_transaction(self) -> None:
         self.writer.holding = True
