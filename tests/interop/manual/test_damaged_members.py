@@ -10,6 +10,7 @@ from tests.interop.procedures import DOCS, section
 from tests.interop.self_managing import AUTO, eventually
 from tests.interop.servers import wait_until
 from tests.tiers import if_long
+from twistedetcd.errors import EtcdError
 from twistedetcd.mvcc.revision import record_key
 
 DAMAGE_SECTION = "A running member warns of damage"
@@ -88,7 +89,7 @@ class SingleMember(DamagedMember):
     def test_snapshot_saves_the_only_copy_after_a_deletion(self):
         self.start_cluster(["m1"])
         self.delete_the_data()
-        with self.connect("m1") as client:
+        with self.connect("m1") as client, self.assertRaisesRegex(EtcdError, "files were deleted"):
             client.put("later", "value")
         self.follow(DAMAGE_SECTION)
         self.members.stop("m1")
@@ -96,7 +97,6 @@ class SingleMember(DamagedMember):
         self.assert_is_repaired()
         with self.connect("m1") as client:
             self.assertGreater(client.put("health", "good"), BUMP)
-            self.assertEqual(b"value", client.get("later").value)
 
     def export_and_restore(self):
         """Damage the WAL of the stopped member, and follow the advice for that."""

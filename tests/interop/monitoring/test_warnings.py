@@ -100,9 +100,9 @@ class DeletionTests(SynchronousTestCase):
             "twistedetcd.server.warning_list.POLL_SECONDS": 0.1,
         }
         server.start()
+        server.call(PUT, PutRequest(key=b"key", value=VALUE))
         # Moved first, because a new member still creates and renames files, which would make rmtree fail.
         shutil.rmtree(server.data.rename(server.directory / "deleted"))
-        server.call(PUT, PutRequest(key=b"key", value=VALUE))
         wait_until(lambda: "was deleted" in server.log.read_text(), "the warning", server.log)
         command = re.findall(r"was deleted[^`]*`([^`]*)`", server.log.read_text())[0]
         operator_environment = {

@@ -293,26 +293,34 @@ class ThreeMemberMeasurementTests(MeasurementScenario):
         self.assert_all_clear()
 
 
+class DeletionInClusterTests(WarningScenario):
+    def test_member_with_peers_still_accepts_writes(self):
+        machine = self.followers[0]
+        machine.files.remove_directory(self.assembly(machine).disk.backend_directory)
+        self.assert_appears("damage", "was deleted", machine)
+        self.assertIsInstance(self.request_and_wait(pb.PutRequest(key=b"k"), machine), pb.PutResponse)
+
+
 class DeletionTests(WarningScenario):
     members = 1
 
-    def assert_only_warns(self, path):
+    def assert_warns_and_refuses_writes(self, path):
         process = self.leader.process
         self.assert_appears("damage", f"{path} was deleted, emptied or replaced")
         self.assert_appears("damage", f"`ETCDCTL_ENDPOINTS={self.leader.config.advertise_client_urls[0]} ")
-        self.assertIsInstance(self.request_and_wait(pb.PutRequest(key=b"k"), self.leader), pb.PutResponse)
+        self.assert_refused("files were deleted", pb.PutRequest(key=b"k"))
         self.assertIs(process, self.leader.process)
 
     def test_deleted_store(self):
         path = self.assembly(self.leader).disk.backend_directory
         self.leader.files.remove_directory(path)
-        self.assert_only_warns(path)
+        self.assert_warns_and_refuses_writes(path)
 
     def test_emptied_wal_directory(self):
         path = self.assembly(self.leader).disk.directory.wal
         for name in self.leader.files.list(path):
             self.leader.files.remove(f"{path}/{name}")
-        self.assert_only_warns(path)
+        self.assert_warns_and_refuses_writes(path)
 
     def test_defragmentations_cause_no_warning(self):
         for _ in range(3):

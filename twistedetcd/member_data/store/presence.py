@@ -88,6 +88,13 @@ def is_absent(directory: StoreDirectory, location: StoreLocation) -> bool:
     return bool(names) or not paths.exists(directory.child(location.subdirectory))
 
 
+def data_file_path(store_path: str) -> str:
+    """Return the file with the records, given a backend's ``path``, which for Berkeley DB is a directory."""
+    parent, name = os.path.split(store_path)
+    is_berkeleydb = name == os.path.dirname(BERKELEYDB_FILE_NAME)
+    return os.path.join(parent, BERKELEYDB_FILE_NAME) if is_berkeleydb else store_path
+
+
 def _data_file_names(backend: str) -> tuple[str, ...]:
     """Return the files of which a backend's store has at least one; none if the plugin does not tell."""
     if backend in _DATA_FILE_NAMES:

@@ -47,6 +47,7 @@ class SnapshotSource(NamedTuple):
         commit_backend: Makes the backend durable up to that entry.
         record_snapshot_in_wal: Records a durable snapshot in the WAL.
         purge_db_snapshots: Removes the received database snapshots that are obsolete.
+        is_only_copy_deleted: Returns whether the member must stay up although its files are gone.
     """
 
     get_applied_index: Callable[[], int]
@@ -55,6 +56,7 @@ class SnapshotSource(NamedTuple):
     commit_backend: Callable[[], Deferred[None]]
     record_snapshot_in_wal: Callable[[Snapshot], Deferred[None]]
     purge_db_snapshots: Callable[[], None]
+    is_only_copy_deleted: Callable[[], bool]
 
 
 class SnapshotPolicy(NamedTuple):
@@ -135,7 +137,7 @@ class RaftSnapshotManager:
         if (
             source.get_applied_index() > self._next_snapshot_index
             or source.get_wal_entry_bytes() > self._next_snapshot_at_wal_bytes
-        ) and not self._is_stopped:
+        ) and not (self._is_stopped or source.is_only_copy_deleted()):
             self._next_snapshot_index = self._next_snapshot_at_wal_bytes = _NEVER_SNAPSHOT_THRESHOLD
             self._snapshot_and_purge_lock.run(self._start_snapshot)
 
@@ -161,7 +163,12 @@ class RaftSnapshotManager:
         await self._snapshot_source.commit_backend()
         if not self._is_stopped:
             began = self._clock.seconds()
-            await self._run_snapshotter(lambda: self._snapshotter.save(snapshot))
+            try:
+                await self._run_snapshotter(lambda: self._snapshotter.save(snapshot))
+            except FileNotFoundError:
+                if self._snapshot_source.is_only_copy_deleted():
+                    return  # The directory is gone for good, so no further snapshot becomes due.
+                raise
             self.save_duration_histogram.add(self._clock.seconds() - began)
         if not self._is_stopped:
             await self._snapshot_source.record_snapshot_in_wal(snapshot)
