@@ -36,6 +36,8 @@ class SQLiteView:
 
     def __init__(self, backend: SQLiteBackend) -> None:
         self._backend = backend
+        if not os.path.exists(backend.path):  # SQLite would create an empty file, and so hide the deletion.
+            raise BackendError(f"the database {backend.path} was deleted")
         self._connection = connect(backend.path, BUSY_SECONDS)
         self._begin()
 

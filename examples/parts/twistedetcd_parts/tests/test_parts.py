@@ -9,7 +9,7 @@ from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.apply.request import Request
-from twistedetcd.errors import WALError
+from twistedetcd.errors import BackendError, WALError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 from twistedetcd.testing.applier import ApplierKit, requests_of_all_kinds
@@ -37,6 +37,11 @@ class EngineTests(BackendKit, SynchronousTestCase):
             self.write(**{f"k{number % 7}": "x" * 10_000})
             view.renew()
         self.assertLess(os.path.getsize(os.path.join(self.directory, "store.sqlite-wal")), 300_000)
+
+    def test_reader_does_not_create_a_deleted_database_again(self) -> None:
+        os.remove(self.backend.path)
+        self.assertRaises(BackendError, self.backend.read)
+        self.assertFalse(os.path.exists(self.backend.path))
 
     def test_write_waits_for_a_lock_that_another_connection_holds_briefly(self) -> None:
         other = engine.connect(os.path.join(self.directory, "store.sqlite"))
