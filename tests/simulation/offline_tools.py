@@ -30,6 +30,7 @@ def using_disk_of(machine):
         patch.object(maintenance, "holding_data_directories", nullcontext),  # A simulated disk has no flock.
         patch.object(recover, "read_surviving_member", partial(_describe_survivor, machine)),
         patch.object(recover, "require_twistedetcd_store", lambda path: (None, SimpleNamespace(name=""))),
+        patch.object(recover, "DataDirectory", partial(DataDirectory, files=machine.files)),
         patch.object(recover, "open_member_data_dir", partial(_open, machine)),
     ):
         yield
