@@ -10,6 +10,7 @@ from tests.tiers import extended
 from twistedetcd.client.inspection import history
 from twistedetcd.client.txn import prefix, put
 from twistedetcd.errors import (
+    CallTimeoutError,
     CompactedError,
     PermissionDeniedError,
     UnknownTimeError,
@@ -348,14 +349,11 @@ class RevertThroughProxyTests(InspectionCase):
         self.assertEqual([b"jobs/consumed"], plan.conflicts)
         self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
 
-    def test_plan_needs_no_permission_outside_its_range(self):
-        plan = self.resume(self.restricted(prefix("jobs/")))
-        self.assertEqual([b"jobs/consumed"], plan.conflicts)
-        self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
+    def test_user_who_cannot_confirm_the_history_is_told_to_use_a_member(self):
+        error = self.assertRaises(PermissionDeniedError, self.resume, self.restricted(prefix("jobs/")))
+        self.assertIn("use a member's client URL", str(error))
 
-    def test_deletion_is_a_conflict_even_if_the_watch_never_responds(self):
-        planned_at = self.wait(self.client.put("jobs/consumed", "new"))
-        self.wait(self.client.delete("jobs/consumed"))
+    def test_stalled_watch_gives_no_plan_that_could_recreate_a_key(self):
         self.patch(self.client.channel, "open", Mock())
-        plan = self.wait(self.client.plan_revert(*prefix("jobs/"), to=self.to, unchanged_since=planned_at))
-        self.assertEqual([b"jobs/consumed"], plan.conflicts)
+        planning = self.client.plan_revert(*prefix("jobs/"), to=self.to, unchanged_since=self.planned_at)
+        self.assertRaises(CallTimeoutError, self.wait, planning)
