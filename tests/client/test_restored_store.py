@@ -1,10 +1,13 @@
 """Watches, mirrors and waiting recipes after the store's revision has gone back."""
 
-from twisted.internet.defer import Deferred
+from unittest.mock import Mock
+
+from twisted.internet.defer import Deferred, fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
-from twistedetcd import errors, prefix
+from twistedetcd import errors, prefix, txn
+from twistedetcd.client import watch as watch_module
 from twistedetcd.client.watch import WATCH_PATH
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.testing.cluster import SimulatedCluster
@@ -51,6 +54,113 @@ class RestoreTests(SynchronousTestCase):
         deleted, changed = (self.result(anext(events)) for _ in range(2))
         self.assertEqual((Event.DELETE, b"m/b", b"new"), (deleted.type, deleted.kv.key, changed.kv.value))
         self.assertEqual(({b"m/a": changed.kv}, 2), (mirror.records, mirror.revision))
+
+    def refill_while_cut_off(self, *keys):
+        """Restore the backup, and write past the old revision before the client reconnects."""
+        self.cluster.advance(1)
+        self.cluster.crash("m1")
+        dial = self.patch(self.client.channel, "open", lambda *_: Mock(ended=fail(errors.NoLeaderError())))
+        self.restore()
+        other = self.cluster.client()
+        for key in (*keys, *["noise"] * 30):
+            self.result(other.put(key, "new"))
+        dial.restore()
+
+    def test_watch_gets_no_event_of_a_store_that_has_grown_past_its_revision(self):
+        self.back_up()
+        watches = [
+            self.client.watch(*prefix("m/")),
+            self.client.watch(*prefix("m/"), only="put"),
+            self.client.prefixed("m/").watch(*prefix("")),
+        ]
+        self.cluster.advance(1)
+        self.result(self.client.put("m/a", "old"))
+        for watch in watches:
+            self.assertEqual(b"old", self.result(watch.next()).kv.value)
+        self.refill_while_cut_off(*["m/a"] * 30)
+        for watch in watches:
+            self.assertIn(
+                "restored", str(self.assertRaises(errors.CompactedError, self.result, watch.next()))
+            )
+
+    def test_mirror_that_has_seen_no_event_follows_a_store_that_has_grown_past_its_revision(self):
+        self.back_up()
+        self.result(self.client.put("m/old", ""))
+        mirror = self.client.mirror(*prefix("m/"))
+        self.result(mirror.synced)
+        self.refill_while_cut_off("m/new")
+        self.cluster.advance(5)
+        self.assertEqual(([b"m/new"], True), (list(mirror.records), mirror.is_connected))
+
+    def restart(self):
+        self.cluster.crash("m1")
+        self.cluster.heal()
+
+    def test_watch_continues_in_the_same_store_whatever_became_of_its_last_put(self):
+        client = self.client.prefixed("m/")
+        watch = client.watch(*prefix(""))
+        self.result(watch.begun)
+        for write, event_count in (
+            (lambda: client.put("a", "1"), 1),
+            (lambda: client.delete("a"), 1),
+            (lambda: self.client.txn([], [txn.put("m/z", ""), txn.delete("m/z", b"")]), 2),
+            (lambda: client.put("a", "2").addCallback(self.client.compact), 1),
+            (lambda: client.put("b", "").addCallback(lambda _: client.delete("b")), 2),
+            (lambda: client.delete("a").addCallback(lambda _: self.compact_everything()), 1),
+            (lambda: client.put("a", "3"), 1),
+        ):
+            self.result(write())
+            self.assertEqual(event_count, len(self.result(watch.batch())))
+            self.restart()
+            self.cluster.advance(3)
+
+    def compact_everything(self):
+        return self.client.range("a").addCallback(
+            lambda response: self.client.compact(response.header.revision)
+        )
+
+    def test_backlog_during_a_slow_check_takes_bounded_memory_and_arrives_in_order(self):
+        self.patch(watch_module, "BUFFERED_EVENTS_MAX", 2)
+        watch, other = self.client.watch("a", revision=1), self.cluster.client()
+        self.result(other.put("a", "0"))
+        self.result(watch.next())
+        call, released = self.client.channel.call, Deferred()
+        slow = self.patch(
+            self.client.channel, "call", lambda *request: released.addCallback(lambda _: call(*request))
+        )
+        self.restart()
+        self.cluster.advance(3)
+        first = watch.next()
+        for number in range(1, 9):
+            self.result(other.put("a", str(number)))
+        self.assertNoResult(first)
+        self.assertLess(len(watch._watch_stream._held_responses.responses), 8)
+        slow.restore()
+        released.callback(None)
+        events = [self.result(first), *(self.result(watch.next()) for _ in range(7))]
+        self.assertEqual(list(range(1, 9)), [int(event.kv.value) for event in events])
+
+    def test_check_that_a_rate_limit_refuses_is_repeated_on_the_same_stream(self):
+        watch, channel = self.client.watch("a", revision=1), self.client.channel
+        self.result(self.client.put("a", "0"))
+        self.result(watch.next())
+        refusal = errors.EtcdError.told(errors.Code.RESOURCE_EXHAUSTED, "too many")
+        limit = self.patch(channel, "call", lambda *_: fail(refusal))
+        self.restart()
+        self.cluster.advance(3)
+        self.patch(channel, "open", Mock(side_effect=AssertionError("reopened")))
+        self.cluster.advance(3)
+        limit.restore()
+        self.result(self.client.put("a", "1"))
+        self.assertEqual(b"1", self.result(watch.next()).kv.value)
+
+    def test_records_of_a_mirror_take_text_as_a_key(self):
+        self.result(self.client.put("é", "on"))
+        mirror = self.client.mirror("é")
+        self.result(mirror.synced)
+        for records in (mirror.records, mirror.copy()):
+            self.assertEqual((b"on", b"on"), (records["é"].value, records.get("é").value))
+            self.assertEqual((True, False, 7), ("é" in records, "no" in records, records.get("no", 7)))
 
     def test_restore_between_a_mirrors_read_and_its_watch_is_noticed(self):
         self.back_up()
