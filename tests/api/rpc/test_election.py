@@ -77,13 +77,13 @@ class CampaignTests(ElectionCase):
         self.revoke(2)
         self.assertTrue(third.finished)
 
-    def test_repeated_campaign_proclaims_only_a_changed_value(self) -> None:
+    def test_repeated_campaign_keeps_its_revision_and_proclaims_a_changed_value(self) -> None:
         self.grant(1)
         self.elected(self.campaign(1, b"one"))
         self.assertEqual(2, self.elected(self.campaign(1, b"one")).rev)
-        self.assertEqual(2, self.running.store.revision)
+        self.assertEqual(((b"n/1", b"one"), 3), (self.leader_key_and_value(), self.running.store.revision))
         self.assertEqual(2, self.elected(self.campaign(1, b"uno")).rev)
-        self.assertEqual(((b"n/1", b"uno"), 3), (self.leader_key_and_value(), self.running.store.revision))
+        self.assertEqual(((b"n/1", b"uno"), 5), (self.leader_key_and_value(), self.running.store.revision))
 
     def test_campaign_without_a_lease_is_granted_a_60_second_lease(self) -> None:
         leader = self.elected(self.campaign(0))
@@ -224,7 +224,8 @@ class ObserveTests(ElectionCase):
             stream(FakeStream()).message_received(
                 CampaignRequest(name=b"n", lease=1, value=value).SerializeToString()
             )
-        self.assertEqual([b"a", b"b", b"c"], [value for _, value, _ in self.observed(call)])
+        # Each repeated campaign writes the key when it joins, and then sets its value.
+        self.assertEqual([b"a", b"a", b"a", b"b", b"c"], [value for _, value, _ in self.observed(call)])
 
     def test_stalled_observer_resumes_with_the_latest_value_after_compaction(self) -> None:
         self.patch(observe, "UNREAD_LEADER_BYTES_MAX", 0)

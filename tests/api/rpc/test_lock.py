@@ -105,12 +105,12 @@ class LockTests(LockCase):
         self.assertEqual(b"other/-1", self.response_of(self.lock(-1, b"other"), LockResponse).key)
         self.assertEqual(b"/-1", self.response_of(self.lock(-1, b""), LockResponse).key)
 
-    def test_lock_holder_locking_again_succeeds_without_a_write(self) -> None:
+    def test_lock_holder_locking_again_succeeds_and_writes_its_key(self) -> None:
         self.grant(1)
         self.lock(1)
         self.put(b"k")
         response = self.response_of(self.lock(1), LockResponse)
-        self.assertEqual((b"n/1", 3), (response.key, response.header.revision))
+        self.assertEqual((b"n/1", 4), (response.key, response.header.revision))
 
     def test_waiters_acquire_the_lock_one_at_a_time_in_arrival_order(self) -> None:
         self.grant(1, 2, 3, 4)

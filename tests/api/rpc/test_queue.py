@@ -1,11 +1,13 @@
 """What an abandoned Lock or Campaign call does with its key, which a repeated call may share."""
 
+from twisted.internet.defer import Deferred
+
 from tests.api.calls import FakeStream
 from tests.api.rpc.test_election import ELECTION
 from tests.api.rpc.test_lock import LOCK, STOPPED, QueueCase
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.errors import LeaderChangedError, StoppedError
-from twistedetcd.pb.v3election_pb2 import CampaignRequest
+from twistedetcd.pb.v3election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 
 NO_LEASE, LEASE, RIVAL = 0, 1, 2
@@ -39,6 +41,57 @@ class AbandonedCallRules:
             return get(local, request)
 
         self.patch(LocalCalls, "get", abandon_and_get)
+
+    def abandon_with_a_late_deletion(self, call):
+        """Abandon a waiting call, and return a function that lets its deletion arrive."""
+        txn, delay = LocalCalls.txn, Deferred()
+        delayed = self.patch(
+            LocalCalls, "txn", lambda local, request: delay.addCallback(lambda _: txn(local, request))
+        )
+        self.abandon(call)
+        delayed.restore()
+        return lambda: delay.callback(None)
+
+    def assert_late_deletion_spares(self, repeated, send_deletion):
+        self.delete(b"n/2")
+        self.assertTrue(repeated.finished)
+        send_deletion()
+        self.run_turns()
+        self.assertEqual([b"n/1"], self.keys())
+        self.assertFalse(self.join(RIVAL).done)
+
+    def test_late_deletion_spares_a_repetition_that_has_won(self):
+        self.join(RIVAL)
+        send_deletion = self.abandon_with_a_late_deletion(self.join(LEASE))
+        self.assert_late_deletion_spares(self.join(LEASE), send_deletion)
+
+    def test_late_deletion_spares_a_repetition_that_joined_before_the_abandoned_call(self):
+        self.join(RIVAL)
+        repeated = self.join(LEASE)
+        self.assert_late_deletion_spares(repeated, self.abandon_with_a_late_deletion(self.join(LEASE)))
+
+    def test_abandoned_waiter_stays_queued_if_its_client_has_written_its_key(self):
+        self.join(RIVAL)
+        call = self.join(LEASE)
+        self.put(b"n/1")
+        self.cancel_call(call)
+        self.assertEqual([b"n/1", b"n/2"], self.keys())
+
+    def test_last_of_two_abandoned_waiters_leaves_the_queue(self):
+        self.join(RIVAL)
+        first, second = self.join(LEASE), self.join(LEASE)
+        self.cancel_call(first)
+        self.assertEqual([b"n/1", b"n/2"], self.keys())
+        self.cancel_call(second)
+        self.assertEqual([b"n/2"], self.keys())
+
+    def test_call_that_is_not_repeated_writes_its_key_once(self):
+        self.join(RIVAL)
+        call = self.join(LEASE)
+        revision = self.running.store.revision
+        self.delete(b"n/2")
+        self.assertTrue(call.finished)
+        self.assertEqual(revision + 1, self.running.store.revision)
 
     def test_repetition_of_a_call_abandoned_while_joining_keeps_others_out(self):
         self.abandon(self.send(LEASE))
@@ -133,7 +186,39 @@ class AbandonedCampaignTests(AbandonedCallRules, QueueCase):
 
     def test_abandoned_campaign_does_not_replace_the_value_of_its_repetition(self):
         self.join(LEASE)
-        revision = self.running.store.revision
         self.abandon(self.send(LEASE, value=b"outdated"))
         self.assertTrue(self.join(LEASE).finished)
-        self.assertEqual(revision, self.running.store.revision)
+        self.assertEqual(b"", self.value())
+
+    def value(self):
+        response = self.call_and_wait(f"{ELECTION}Leader", LeaderRequest(name=b"n"), LeaderResponse)
+        return response.kv.value
+
+    def test_abandoned_campaign_with_a_new_value_leaves_the_queue(self):
+        self.join(RIVAL)
+        self.join(LEASE)
+        self.cancel_call(self.start(self.path, CampaignRequest(name=b"n", lease=LEASE, value=b"new")))
+        self.assertEqual([b"n/2"], self.keys())
+
+    def test_campaign_that_has_become_first_when_it_sets_its_value_never_deletes_the_key(self):
+        async def fail(local, request):
+            raise LeaderChangedError
+
+        self.join(RIVAL)
+        repeated = self.join(LEASE)
+        txn, delay = LocalCalls.txn, Deferred()
+
+        def delay_new_value(local, request):
+            if request.compare[0].create_revision:
+                return delay.addCallback(lambda _: txn(local, request))
+            return txn(local, request)
+
+        delayed = self.patch(LocalCalls, "txn", delay_new_value)
+        self.start(self.path, CampaignRequest(name=b"n", lease=LEASE, value=b"late"))
+        delayed.restore()
+        self.delete(b"n/2")
+        self.assertTrue(repeated.finished)
+        self.patch(LocalCalls, "get", fail)
+        delay.callback(None)
+        self.run_turns()
+        self.assertEqual([b"n/1"], self.keys())

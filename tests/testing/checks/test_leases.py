@@ -303,10 +303,34 @@ class AbandonedLockTests(SynchronousTestCase):
     def test_deletion_is_a_violation_if_the_failed_call_was_first(self):
         self.assertEqual([Rule.LEASE_KEPT], self.violated_rules((Event.PUT, 7), (Event.DELETE, 7)))
 
-    def test_deletion_is_excused_if_the_failed_call_waited_behind_another(self):
+    def test_deletion_is_a_violation_even_if_the_failed_call_waited_behind_another(self):
         rival = Operation("r", 0, None, LockRequest(name=b"l", lease=8), Unknown("timed out"))
         changes = (Event.PUT, 8), (Event.PUT, 7), (Event.DELETE, 8), (Event.DELETE, 7)
-        self.assertEqual([], self.violated_rules(*changes, operations=[rival]))
+        self.assertEqual([Rule.LEASE_KEPT], self.violated_rules(*changes, operations=[rival]))
+
+
+class RepeatedLockTests(SynchronousTestCase):
+    """Each Lock call may write its key when it joins, and once more at its turn."""
+
+    def violated_rules(self, call_count, write_count):
+        changes = []
+        for version in range(1, write_count + 1):
+            revision = version + 1
+            record = {
+                "key": b"l/7",
+                "lease": 7,
+                "create_revision": 2,
+                "mod_revision": revision,
+                "version": version,
+            }
+            changes.append(Change(revision, [Event(kv=record)]))
+        request = LockRequest(name=b"l", lease=7)
+        history = [Operation("c", time, None, request, Unknown("timed out")) for time in range(call_count)]
+        return [violation.rule for violation in check(History(history), Witness(changes))]
+
+    def test_two_calls_explain_four_writes_but_not_five(self):
+        self.assertEqual([], self.violated_rules(call_count=2, write_count=4))
+        self.assertEqual([Rule.EXPLAINED], self.violated_rules(call_count=2, write_count=5))
 
 
 class RefusedLockTests(SynchronousTestCase):

@@ -212,6 +212,8 @@ class World:
         key = b"%s/%x" % (request.name, request.lease)
         if self.store.get(key) is None:
             self.store.apply(PutRequest(key=key, lease=request.lease))
+        else:
+            self.store.apply(PutRequest(key=key, ignore_value=True, ignore_lease=True))
         self._waiting.append((request.name, key, call))
 
     def hold(self, key: bytes) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from google.protobuf.message import Message
@@ -11,7 +11,7 @@ from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.queues import candidate_key_range
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, LeaseRevokeRequest
-from twistedetcd.pb.v3lock_pb2 import LockRequest
+from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse
 from twistedetcd.testing.checks.effects import WriteRange, possibly_written_ranges, writes_of_unknown_revision
 from twistedetcd.testing.checks.history import Change, Operation, Refused
 from twistedetcd.testing.checks.model import ReferenceModel
@@ -47,7 +47,11 @@ class UnknownRevisionWriteIndex:
         self._writes_by_key: dict[tuple[bytes, bytes | None], list[CandidateWrite]] = {}
         self._writes_by_range: list[tuple[WriteRange, CandidateWrite]] = []
         self._writes_by_lease: dict[int, list[CandidateWrite]] = {}
+        self._lock_grant_revisions_by_key: dict[bytes, list[int]] = {}
         for operation in operations:
+            if isinstance(operation.outcome, LockResponse):
+                grants = self._lock_grant_revisions_by_key.setdefault(operation.outcome.key, [])
+                grants.append(operation.outcome.header.revision)
             for request in writes_of_unknown_revision(operation):
                 # A Lock response may carry a much later revision than the one that created its key.
                 revision = 0 if isinstance(operation.request, LockRequest) else operation.revision
@@ -87,7 +91,7 @@ class UnknownRevisionWriteIndex:
                 and id(candidate) not in found
                 and _request_produces_change(model, candidate.request, change)
                 and not _is_forbidden_lock_join(model, candidate)
-                and not _is_forbidden_lock_cleanup(model, candidate)
+                and not _is_forbidden_lock_cleanup(model, candidate, self._lock_grant_revisions_by_key)
             ):
                 found[id(candidate)] = candidate
         return list(found.values())
@@ -101,18 +105,24 @@ def _is_forbidden_lock_join(model: ReferenceModel, candidate: CandidateWrite) ->
     return not model.scan(*candidate_key_range(lock.name), model.revision)
 
 
-def _is_forbidden_lock_cleanup(model: ReferenceModel, candidate: CandidateWrite) -> bool:
+def _is_forbidden_lock_cleanup(
+    model: ReferenceModel, candidate: CandidateWrite, grant_revisions_by_key: Mapping[bytes, Sequence[int]]
+) -> bool:
     """
-    Return whether a failed Lock call would delete its key although it never waited behind another one.
+    Return whether a failed Lock call would delete a key with which a repeated call may hold the lock.
 
-    A repeated call may hold the lock with that key. Unless another request explains the deletion, it counts
-    as the expiry of the key's lease, which the lease checks report as early.
+    That is so if a call has won with the key, or if the failed call never waited behind another key. Unless
+    another request explains the deletion, it counts as the expiry of the key's lease, which the lease checks
+    report as early.
     """
     lock, write = candidate.operation.request, candidate.request
     if not (isinstance(lock, LockRequest) and isinstance(write, DeleteRangeRequest)):
         return False
     own = model.get(write.key)
     assert own is not None, "the write deletes this key"
+    grant_revisions = grant_revisions_by_key.get(write.key, ())
+    if any(own.create_revision <= revision <= model.revision for revision in grant_revisions):
+        return True
     earliest_join_revision = max(own.create_revision, candidate.after_revision)
     if earliest_join_revision < model.compact_revision:
         return False  # the queue of that time is unknown

@@ -131,9 +131,15 @@ def writes_of_unknown_revision(operation: Operation) -> list[Message]:
             )
             absent = Compare(target=Compare.CREATE, key=key)
             put = PutRequest(key=key, lease=int(key.rpartition(b"/")[2], 16))
-            enqueue: Message = TxnRequest(compare=[absent], success=[RequestOp(request_put=put)])
-            # A failed or cancelled Lock call may also have deleted its key.
-            return [enqueue] if isinstance(response, LockResponse) else [enqueue, DeleteRangeRequest(key=key)]
+            # Calls with the same lease share the key.  Each writes it when it joins, and perhaps at its turn.
+            touch = RequestOp(request_put=PutRequest(key=key, ignore_value=True, ignore_lease=True))
+            writes: list[Message] = [
+                TxnRequest(compare=[absent], success=[RequestOp(request_put=put)], failure=[touch]),
+                TxnRequest(compare=[absent], failure=[touch]),
+            ]
+            if not isinstance(response, LockResponse):  # A failed call may also have deleted its key.
+                writes.append(DeleteRangeRequest(key=key))
+            return writes
         case PutRequest() | DeleteRangeRequest() | TxnRequest():
             return [operation.request] if isinstance(response, Unknown) else []
     return []

@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from twistedetcd.pb.queues import candidate_key
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
-from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.pb.v3lock_pb2 import LockRequest, UnlockRequest
 from twistedetcd.raft.types import NO_MEMBER
@@ -85,7 +85,9 @@ class AbandonedWriteMonitor:
         return result
 
     def _check_proposal(self, entry: InternalRaftRequest) -> None:
-        for written in possibly_written_ranges(entry.put if entry.HasField("put") else entry.txn):
+        # The other branch of a join keeps its key's value, so its `WriteRange` equals that of a deletion.
+        request = entry.put if entry.HasField("put") else TxnRequest(success=entry.txn.success)
+        for written in possibly_written_ranges(request):
             write = self._writes.pop(written, None)
             if write is not None and write.has_waited and write.call.is_cancelled:
                 self._machine.world.problem(
