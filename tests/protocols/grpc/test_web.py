@@ -169,6 +169,42 @@ class HTTPRequestTests(WebCase):
         self.assertEqual((b"body", 1), (response.body, protocols[0].lost))
 
 
+class BrokenResponseTests(WebCase):
+    """HTTP/2 has no closing of the connection by which a client could notice a truncated body."""
+
+    def begin_response(self, stream: int, content_length: bytes | None = None) -> Any:
+        requests = []
+
+        def render(request: Request) -> int:
+            if content_length is not None:
+                request.setHeader(b"Content-Length", content_length)
+            request.write(b"half")
+            requests.append(request)
+            return NOT_DONE_YET
+
+        self.patch(self.resource, "render", render)
+        self.get(stream, headers(stream, http_request(), end=True))
+        return requests[0]
+
+    def outcome(self, stream: int) -> tuple[bool, int | None]:
+        self.end_turn()
+        response = self.get(stream)
+        return response.ended, response.reset
+
+    def test_response_that_is_broken_off_resets_its_stream(self) -> None:
+        self.begin_response(1).loseConnection()
+        self.begin_response(3).transport.loseConnection()
+        self.begin_response(5, content_length=b"8").loseConnection()
+        for stream in (1, 3, 5):
+            self.assertEqual((False, ErrorCode.CANCEL), self.outcome(stream))
+
+    def test_response_that_is_finished_or_has_its_announced_length_is_complete(self) -> None:
+        self.begin_response(1).finish()
+        self.begin_response(3, content_length=b"4").loseConnection()
+        for stream in (1, 3):
+            self.assertEqual((True, None), self.outcome(stream))
+
+
 class LimitTests(WebCase):
     """A client cannot make the server use more memory than over HTTP/1.1."""
 
