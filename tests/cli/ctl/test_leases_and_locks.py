@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import signal
 from unittest import mock
 
 from twisted.internet.defer import Deferred, succeed
 
-from tests.cli.ctl import STILL_RUNNING, CtlCase
+from tests.cli.ctl import STILL_RUNNING, CtlCase, FakeJob
 from tests.tiers import extended
+from twistedetcd.cli.ctl import locks
+from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
 
 
 class LeaseTests(CtlCase):
@@ -117,6 +120,38 @@ class LockTests(CtlCase):
         self.assertEqual("", self.run_ok("get m --prefix"))
         self.process.status = 7
         self.assertEqual("exit status 7", self.run_failing("lock m say", 7))
+
+
+class LostLockTests(CtlCase):
+    """The lock's lease is revoked while its program runs."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(locks, "KILL_DELAY_SECONDS", 2)
+        self.job = FakeJob(Deferred())
+        self.patch(self.process, "start_job", self.start_job)
+
+    def start_job(self, command: object, environ: dict[str, str]) -> FakeJob:
+        revocation = LeaseRevokeRequest(ID=int(environ["ETCD_LOCK_KEY"].removeprefix("m/"), 16))
+        self.call_later(0.1, self.process.channel.call, "/etcdserverpb.Lease/LeaseRevoke", revocation)
+        return self.job
+
+    def assert_fails_after(self, *signals: int) -> None:
+        message = self.run_failing("lock --ttl=2 m work", 1)
+        self.assertEqual("session expired: the lock was lost while the program ran", message)
+        self.assertEqual(list(signals), self.job.signals)
+
+    def test_program_is_terminated_and_lock_fails_although_the_program_exits_with_0(self) -> None:
+        self.assert_fails_after(signal.SIGTERM)
+
+    def test_children_that_outlive_the_program_have_time_to_clean_up(self) -> None:
+        self.job.has_children = True
+        self.call_later(2.0, setattr, self.job, "has_children", False)
+        self.assert_fails_after(signal.SIGTERM)
+
+    def test_children_that_do_not_end_are_killed(self) -> None:
+        self.job.has_children = True
+        self.assert_fails_after(signal.SIGTERM, signal.SIGKILL)
 
 
 class ElectionTests(CtlCase):
