@@ -46,6 +46,7 @@ class Leadership(Holder):
 
     async def _update_leader_value(self, value: str | bytes) -> None:
         if not (await self._client.txn([self.guard], [put(self.key, value, self.lease.id)])).succeeded:
+            self.lease._was_loss_raised = True
             raise ElectionNotLeaderError
 
     def resign(self) -> Deferred[None]:
