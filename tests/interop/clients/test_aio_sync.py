@@ -230,6 +230,24 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         wait_until(lambda: watchers(0), "no watchers")
 
 
+class BlockingCoroutineTests(ServerMixin, SynchronousTestCase):
+    """The code of a coroutine function would run only after the lock or transaction has ended."""
+
+    async def write(self, target):
+        target.put("a", "")
+
+    def test_lock_refuses_a_coroutine_function_and_is_released(self):
+        client = self.etcd_server.client
+        for function in (self.write, lambda target: self.write(target)):
+            self.assertRaisesRegex(TypeError, "use twistedetcd.aio", client.lock("L").run, function, client)
+        self.assertEqual(0, client.range(*prefix("")).count)
+
+    def test_atomically_refuses_a_coroutine_function(self):
+        self.assertRaisesRegex(
+            TypeError, "use twistedetcd.aio", self.etcd_server.client.atomically, self.write
+        )
+
+
 class TwistedTests(ServerMixin, TestCase):
     async def test_twisted_client_rejects_calls_from_other_threads(self):
         await deferLater(reactor, 0)
