@@ -77,12 +77,13 @@ class PeerAddressTests(ServiceCase):
 
     async def test_restored_member_rejects_another_address_and_names_the_flag_that_accepts_it(self):
         await self.create_directory_without_the_check()
-        snapshot, old_directory = self.mktemp(), self.directory
+        snapshot = self.mktemp()
+        source = f"--data-dir={self.directory}", f"--wal-dir={self.wal_directory}"
         self.directory, self.wal_directory = self.mktemp(), self.mktemp()
         target = f"--data-dir={self.directory}", f"--wal-dir={self.wal_directory}"
         names = "--name=one", "--initial-cluster=one=http://localhost:2380"
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-            self.assertEqual(0, run(["export", snapshot, f"--data-dir={old_directory}"]))
+            self.assertEqual(0, run(["export", snapshot, *source]))
             self.assertEqual(0, run(["snapshot", "restore", snapshot, *target, *names]))
         etcd = await self.start()
         self.assertTrue(await self.is_served(etcd, self.matching))

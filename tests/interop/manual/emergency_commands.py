@@ -53,7 +53,7 @@ class Operator:
             self.members.start(host)
             return ""
         data, *wal_dirs = (shlex.quote(str(volume)) for volume in self.volumes(host))
-        if " recover /var/lib/etcd" in command:
+        if " recover /var/lib/etcd" in command or " export m3.db" in command:
             command += "".join(f" --wal-dir={wal_dir}" for wal_dir in wal_dirs)
         for printed, actual in {
             "sudo -u etcd ": "",
