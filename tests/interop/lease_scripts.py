@@ -514,7 +514,6 @@ def lock_and_unlock(client: Recorder) -> None:
     client.lock(b"n", 7)
     client.get()
     client.put(b"k")
-    client.lock(b"n", 7)
     client.unlock(b"n/7")
     client.unlock(b"n/7")
     client.get()
@@ -573,7 +572,6 @@ def election(client: Recorder) -> None:
     elected = client.request(f"{ELECTION}Campaign", CampaignRequest(name=b"e", lease=7, value=b"one"))
     client.request(f"{ELECTION}Leader", LeaderRequest(name=b"e"))
     client.request(f"{ELECTION}Proclaim", ProclaimRequest(leader=elected.leader, value=b"uno"))
-    client.request(f"{ELECTION}Campaign", CampaignRequest(name=b"e", lease=7, value=b"eins"))
     message = CampaignRequest(name=b"e", lease=8, value=b"two")
     waiting = client.queue(f"{ELECTION}Campaign", message)
     client.request(f"{ELECTION}Leader", LeaderRequest(name=b"e"))
@@ -615,6 +613,20 @@ def observation(client: Recorder) -> None:
     client.record("the next leader", comparable(next(observed)))
     client.record("it knows", comparable(waiting.result()))
     observed.cancel()
+
+
+def repeated_calls(client: Recorder) -> None:
+    """Run this last: unlike in etcd, a repeated call writes its key, so all later revisions differ."""
+    client.grant(7)
+    for value in (b"one", b"one", b"eins"):
+        locked = client.server.call(f"{LOCK}Lock", LockRequest(name=b"n", lease=7))
+        client.record("the lock's key", locked.key)
+        elected = client.server.call(f"{ELECTION}Campaign", CampaignRequest(name=b"e", lease=7, value=value))
+        client.record("the leader", elected.leader.key)
+        stored = client.server.call(f"{ELECTION}Leader", LeaderRequest(name=b"e")).kv
+        client.record(
+            "its record", (stored.value, stored.lease, stored.create_revision == elected.leader.rev)
+        )
 
 
 SCRIPTS: tuple[Callable[[Recorder], None], ...] = (

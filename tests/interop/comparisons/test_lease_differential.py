@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.lease_scripts import RULES, SCRIPTS, SLOW_SCRIPTS, Recorder, equivalent
+from tests.interop.lease_scripts import RULES, SCRIPTS, SLOW_SCRIPTS, Recorder, equivalent, repeated_calls
 from tests.interop.servers import our_server, reference_server
 from tests.tiers import LONG
 
@@ -21,7 +21,8 @@ class LeaseDifferentialTests(SynchronousTestCase):
             self.addCleanup(server.clean_up)
             server.start("--unsafe-no-fsync").connect()
         used: set[str] = set()
-        for script in SCRIPTS + SLOW_SCRIPTS if LONG else SCRIPTS:
+        scripts = SCRIPTS + SLOW_SCRIPTS if LONG else SCRIPTS
+        for script in (*scripts, repeated_calls):
             theirs, ours = recorders = [Recorder(server) for server in servers]
             with ThreadPoolExecutor() as threads:
                 for _ in threads.map(script, recorders):
