@@ -40,6 +40,7 @@ FSYNC_INTERVAL_BYTES = 4 << 20
 def _as_url_list(urls: str | Iterable[str]) -> list[str]:
     return urls.split(",") if isinstance(urls, str) else list(urls)
 
+
 _log = Logger()
 
 
