@@ -443,6 +443,8 @@ class Members:
             revisions = {kv.key: kv.mod_revision for kv in everything.kvs}
             lost = {key: at for key, at in acknowledged.items() if revisions.get(key) != at}
             test.assertEqual({}, lost, name)
+            # After a bump, the list below would take gigabytes.
+            test.assertEqual(everything.header.revision - 1, len(revisions), name)
             expected = list(range(2, everything.header.revision + 1))
             test.assertEqual(expected, sorted(revisions.values()), name)
 

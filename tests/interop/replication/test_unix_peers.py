@@ -130,6 +130,7 @@ class UnixPeerTests(ClusterCase):
             line = ["snapshot", "restore", snapshot, f"--name={name}", members.initial_cluster_flag]
             line += [f"--data-dir={members.home / name / 'data'}"]
             line += [f"--initial-advertise-peer-urls={members.peer_url(name)}"]
+            line += ["--bump-revision=0"]  # `check` expects a key for each revision.
             with contextlib.redirect_stderr(io.StringIO()) as errors:
                 self.assertEqual(0, run(line), errors.getvalue())
         members.start()
