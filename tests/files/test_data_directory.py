@@ -54,6 +54,7 @@ class LayoutTests(SynchronousTestCase):
             (directory.store.database, "d/member/snap/db"),
             (directory.store.backend_marker_path, "d/member/snap/backend"),
             (directory.store.staged_store_path, "d/member/snap/conversion.tmp"),
+            (directory.lease_deadlines_path, "d/member/lease-deadlines"),
             (directory.capabilities_path, "d/member/capabilities"),
             (directory.revision_times_path, "d/member/revision-times"),
             (directory.backup_timeline_path, "d/member/backup-timeline"),

@@ -68,6 +68,22 @@ class LessorCase(SynchronousTestCase):
         return left
 
 
+class ShorteningTests(LessorCase):
+    """Deadlines that a member takes over from its previous run."""
+
+    def test_shortening_never_extends_a_lease_and_a_renewal_undoes_it(self) -> None:
+        shortened, too_long, unlisted, renewed, unknown = range(1, 6)
+        for lease_id in (shortened, too_long, unlisted, renewed):
+            self.lessor.grant(lease_id, 60)
+        promotion = self.lessor.promote(100.0, EXTENSION_SECONDS)
+        self.lessor.shorten({shortened: 5.0, too_long: 500.0, renewed: 5.0, unknown: 5.0}, 100.0)
+        run_to_completion(promotion)
+        self.lessor.renew(renewed, 104.0)
+        expected = {shortened: 1.0, too_long: 57.0, unlisted: 57.0, renewed: 60.0}
+        self.assertEqual(expected, self.lessor.seconds_by_lease(104.0))
+        self.assertEqual([[], [shortened]], [self.due(104.9), self.due(105.0)])
+
+
 class ReplicatedTests(LessorCase):
     """Lease state that is the same on every member."""
 

@@ -7,9 +7,11 @@ revocation through Raft, and only applying that entry deletes a lease and its ke
 A lease must never expire before the TTL reported to its client has elapsed.  This package reads no clock
 (the time is an argument) and uses no randomness.
 
-Only the leader knows of renewals, which is why a restart or a change of leader resets each lease's TTL.  A
-renewal does not wait for the leader's disk, unless the same lease is just being granted or revoked.  A burst
-of renewals, or a client that does not read the responses, is slowed down by flow control.  A new leader may
-have to wait for an applier plugin before it serves clients.  It adds that waiting time to each lease, so that
-no lease expires meanwhile.
+Only the leader knows of renewals, which is why a restart or a change of leader resets each lease's TTL.
+``downtime`` has the one exception, which is for a single embedded member.
+
+A renewal does not wait for the leader's disk, unless the same lease is just being granted or revoked.  A
+burst of renewals, or a client that does not read the responses, is slowed down by flow control.  A new leader
+may have to wait for an applier plugin before it serves clients.  It adds that waiting time to each TTL that
+it resets, so that none of those leases expires meanwhile.
 """

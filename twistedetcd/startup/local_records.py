@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.cluster.member import Member
 from twistedetcd.conventions.history import recovered_history
+from twistedetcd.conventions.lease_deadlines import Moment
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import (
     read_history,
@@ -18,12 +19,16 @@ from twistedetcd.files.history import (
     write_membership_notes,
 )
 from twistedetcd.files.identity import bind_identity, write_identity
+from twistedetcd.files.lease_deadlines import read_lease_deadlines, write_lease_deadlines
 from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.raft.node import RawNode
+from twistedetcd.server.clustering import Clustering
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.identity.directories import PeerDirectories
 from twistedetcd.server.identity.notes import NoteKeeper
 from twistedetcd.server.identity.origins import PeerOrigins
 from twistedetcd.server.identity.records import PeerRecords
+from twistedetcd.server.leases.carried import CarriedDeadlines, DeadlineFile
 from twistedetcd.startup.host import HostEnvironment
 
 _RecordT = TypeVar("_RecordT")
@@ -31,7 +36,7 @@ _RecordT = TypeVar("_RecordT")
 
 class LocalRecords:
     """
-    The identity, history and membership notes of an open data directory.
+    The identity, history, membership notes and lease deadlines of an open data directory.
 
     Attributes:
         identity: The directory's identity when it was opened.
@@ -67,6 +72,20 @@ class LocalRecords:
         notes, save = read_membership_notes(self._disk.directory), partial(self._save, write_membership_notes)
         keeper = NoteKeeper(notes, save, self._disk.cluster, node, last_index)
         return PeerRecords(self._directories, self.origins, keeper)
+
+    def build_carried_deadlines(self, raft: RawNode, clustering: Clustering) -> CarriedDeadlines:
+        """Load the deadlines that leases had when the member last stopped."""
+        host, directory = self._host, self._disk.directory
+        file = DeadlineFile(
+            partial(read_lease_deadlines, directory),
+            partial(write_lease_deadlines, directory),
+            host.run_in_worker,
+        )
+        return CarriedDeadlines(
+            file,
+            lambda: Moment(raft.term, host.wall_clock(), host.clock.seconds()),
+            lambda: not (host.owns_process or clustering.peer_ids()),
+        )
 
     def _save(self, write: Callable[[DataDirectory, _RecordT], None], record: _RecordT) -> Deferred[None]:
         # The writer is a single thread.  That keeps saves in order, and before the commit of later entries.

@@ -30,6 +30,11 @@ class UnappliedLeaseChanges:
     def __contains__(self, lease_id: int) -> bool:
         return self.has_revoke(lease_id) or self._is_unapplied(kinds.LEASE_GRANT, lease_id)
 
+    def has_grant(self, lease_id: int) -> bool:
+        """Return whether a grant of the lease is in the log and not yet applied."""
+        self._scan_new_entries()
+        return self._is_unapplied(kinds.LEASE_GRANT, lease_id)
+
     def has_revoke(self, lease_id: int) -> bool:
         """Return whether a revocation of the lease is in the log and not yet applied."""
         self._scan_new_entries()
