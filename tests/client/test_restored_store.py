@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
@@ -153,6 +154,25 @@ class RestoreTests(SynchronousTestCase):
         limit.restore()
         self.result(self.client.put("a", "1"))
         self.assertEqual(b"1", self.result(watch.next()).kv.value)
+
+    def test_check_that_takes_longer_than_the_call_timeout_is_given_more_time(self):
+        """Many watches read their large values at once, and share a slow link."""
+        watch, channel, clock = self.client.watch("a", revision=1), self.client.channel, self.cluster.clock
+        self.result(self.client.put("a", "0"))
+        self.result(watch.next())
+        call, default_seconds, needed_seconds = channel.call, 1, 3
+
+        def call_slowly(path, request, seconds=None):
+            if (seconds := seconds or default_seconds) < needed_seconds:
+                return deferLater(clock, seconds, fail, errors.CallTimeoutError())
+            return deferLater(clock, needed_seconds, call, path, request)
+
+        self.patch(channel, "call", call_slowly)
+        self.restart()
+        self.result(self.cluster.client().put("a", "1"))
+        waiting = watch.next()
+        self.cluster.advance(15)
+        self.assertEqual(b"1", self.successResultOf(waiting).kv.value)
 
     def test_records_of_a_mirror_take_text_as_a_key(self):
         self.result(self.client.put("é", "on"))
