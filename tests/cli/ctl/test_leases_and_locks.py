@@ -144,6 +144,10 @@ class LostLockTests(CtlCase):
     def test_program_is_terminated_and_lock_fails_although_the_program_exits_with_0(self) -> None:
         self.assert_fails_after(signal.SIGTERM)
 
+    def test_lock_fails_if_the_program_succeeds_before_a_renewal_reveals_the_loss(self) -> None:
+        self.call_later(0.4, self.job.exited.callback, 0)
+        self.assert_fails_after()
+
     def test_children_that_outlive_the_program_have_time_to_clean_up(self) -> None:
         self.job.has_children = True
         self.call_later(2.0, setattr, self.job, "has_children", False)
