@@ -13,7 +13,7 @@ from tests.examples import install_plugins
 from tests.tiers import extended
 from twistedetcd.apply import request as kinds
 from twistedetcd.backends import berkeleydb
-from twistedetcd.errors import CorruptError
+from twistedetcd.errors import BackendError, CorruptError
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.pb import raft_internal_pb2
 from twistedetcd.pb import rpc_pb2 as pb
@@ -125,3 +125,19 @@ class LMDBTests(DeletionCase):
 class BerkeleyDBTests(LMDBTests):
     backend = "berkeleydb"
     store_file = berkeleydb.BERKELEYDB_FILE_NAME
+
+
+@extended
+class PluginThatCannotReadTests(DeletionCase):
+    """The example backend opens its file for each reader, which a commit needs too."""
+
+    def test_failed_snapshot_leaves_the_member_running_for_a_dump(self):
+        install_plugins(self)
+        data = Path(self.mktemp()).absolute()
+        self.start(LOCAL_FILES, replace(CONFIG, data_dir=str(data), backend="sqlite"))
+        self.member.wait_for(self.member.member.create_db_snapshot())[1].close()  # commits the put
+        shutil.rmtree(data)
+        self.wait(self.member.propose(kinds.AUTHENTICATE, raft_internal_pb2.InternalAuthenticateRequest()))
+        self.assertRaises(BackendError, self.member.wait_for, self.member.member.create_db_snapshot())
+        self.assertTrue(self.member.is_serving)
+        self.assertRaises(BackendError, self.member.close)  # Its last commit cannot be avoided.
