@@ -128,7 +128,10 @@ class WebSocketTests(GatewayCase):
         auth.sessions.begin("t.1", "root")
         self.browser("/v3/kv/put", "Bearer", "t.1").send(TextMessage('{"key": "YQ=="}'))
         self.running.end_turn()
-        response, end = browser.receive()
+        progress, response, end = browser.receive()
+        # The watch may resume after this revision, so the withheld put must lie beyond it.
+        self.assertEqual(["header"], list(progress["result"]))
+        self.assertEqual("1", progress["result"]["header"]["revision"])
         self.assertEqual(AccessChangedError.message, response["error"]["message"])
         self.assertIsInstance(end, CloseConnection)
 
