@@ -2,7 +2,6 @@
 
 import asyncio
 
-import anyio
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.service.support import config_of
@@ -40,6 +39,8 @@ class RepeatedCancellationTests(ServerMixin, SynchronousTestCase):
             await held.lease.during(work())
 
     def test_anyio_neither_releases_the_lock_early_nor_keeps_cancelling(self):
+        import anyio  # The quick tier loads this module too, but does not install anyio.
+
         async def hold(client, work):
             with anyio.CancelScope() as scope:
                 self.cancel = scope.cancel
@@ -56,6 +57,8 @@ class RepeatedCancellationTests(ServerMixin, SynchronousTestCase):
         self.assertTrue(self.holding.cancelled())
 
     def test_serve_waits_for_its_member_in_a_cancelled_scope(self):
+        import anyio
+
         async def main():
             with anyio.CancelScope() as scope:
                 async with aio.serve(config_of(self.mktemp())) as member:
