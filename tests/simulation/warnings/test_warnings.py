@@ -25,6 +25,11 @@ class WarningAssertions:
         super().setUp()
         for machine in self.cluster.machines:
             self.synchronize_clock(machine)
+        # The members compared their clocks at their start, and would keep that result until the next probe.
+        monitors = [self.assembly(one)._clock_drift for one in self.cluster.machines if one.is_serving]
+        for monitor in monitors:
+            monitor.start()
+        self.wait_until(lambda: not any(list(monitor.warnings()) for monitor in monitors), 5)
 
     def synchronize_clock(self, machine):
         machine.shift_wall_clock(WALL_CLOCK_START_SECONDS - machine.wall_clock_offset)
