@@ -32,7 +32,6 @@ from tests.logs import captured_logs
 from tests.tiers import extended
 from tests.unix_sockets import socket_path
 from twistedetcd import tap
-from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.tap import (
@@ -44,6 +43,7 @@ from twistedetcd.tap import (
     use_monotonic_clock,
 )
 from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
+from twistedetcd.util.waiters import OneShotSignal
 
 ANY_PORTS = (
     "--listen-client-urls=http://127.0.0.1:0",

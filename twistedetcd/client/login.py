@@ -9,9 +9,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import UNKNOWN_OUTCOME_SUFFIX, UnsentError, is_transient_error
-from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import AuthNotEnabledError, EtcdError, LoginOverloadError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
+from twistedetcd.util.waiters import Waiters
 
 if TYPE_CHECKING:
     from twistedetcd.client.connection import Connection

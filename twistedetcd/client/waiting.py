@@ -1,4 +1,4 @@
-"""Helpers for waiting on the reactor: notifications, Deferreds, finalizers and the thread check."""
+"""Helpers for waiting on the reactor: Deferreds, finalizers and the thread check."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from threading import get_ident
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList, FirstError
 from twisted.python import threadable
-from twisted.python.failure import Failure
 
 from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
 from twistedetcd.failures import stopped_error
@@ -20,69 +19,6 @@ ResultT = TypeVar("ResultT")
 ManagerT = TypeVar("ManagerT", bound=AbstractAsyncContextManager[Any, None])
 current_thread_id = get_ident
 """The source of a reactor's ``thread_id``.  gevent replaces `threading.get_ident`, so it is bound once."""
-
-
-class Waiters(Generic[ResultT]):
-    """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
-
-    def __init__(self) -> None:
-        self._waiter_deferreds: list[Deferred[ResultT]] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._waiter_deferreds)
-
-    def wait(self) -> Deferred[ResultT]:
-        """Return a Deferred that fires with the next result passed to `notify`."""
-        waiter: Deferred[ResultT] = Deferred(self._remove_waiter)
-        self._waiter_deferreds.append(waiter)
-        return waiter
-
-    def _remove_waiter(self, waiter: Deferred[ResultT]) -> None:
-        if waiter in self._waiter_deferreds:
-            self._waiter_deferreds.remove(waiter)
-
-    def notify(self, result: ResultT | Failure) -> None:
-        """Fire all currently waiting Deferreds with ``result``."""
-        waiters, self._waiter_deferreds = self._waiter_deferreds, []
-        for waiter in waiters:
-            if not waiter.called:  # an earlier waiter's callback may have cancelled it
-                waiter.callback(result)  # a Failure runs the errbacks
-
-
-class OneShotSignal(Waiters[None]):
-    """An event that happens once.  Each waiter has its own Deferred, so none can affect another."""
-
-    has_fired = False
-    _fired_with_failure: Failure | None = None
-
-    def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires with the event, immediately if it has already happened."""
-        self._drop_unreferenced_waiter()
-        waiter = super().wait()
-        if self.has_fired:
-            self.notify(self._fired_with_failure)
-        return waiter
-
-    def _drop_unreferenced_waiter(self) -> None:
-        """
-        Discard the newest waiter's Deferred if it has no callbacks and no other references.
-
-        Otherwise a caller that polls ``wait().called`` would leak one Deferred per poll.
-        """
-        if self._waiter_deferreds:
-            # Twisted has renamed the list; under an unknown name, keep it.
-            fields = vars(self._waiter_deferreds[-1])
-            if not fields.get("_callbacks", fields.get("callbacks", True)):
-                reference = weakref.ref(self._waiter_deferreds.pop())
-                if (waiter := reference()) is not None:
-                    self._waiter_deferreds.append(waiter)
-
-    def fire(self, failure: Failure | None = None) -> None:
-        """Notify present and future waiters.  Only the first call has an effect."""
-        if not self.has_fired:
-            self._drop_unreferenced_waiter()  # it would log the failure as unhandled
-            self.has_fired, self._fired_with_failure = True, failure
-            self.notify(failure)
 
 
 class EnterableDeferred(Deferred[ManagerT]):

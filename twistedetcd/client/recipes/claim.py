@@ -22,10 +22,11 @@ from twisted.internet.task import deferLater
 from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH, Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.txn import Key, delete, get, put
-from twistedetcd.client.waiting import OneShotSignal, wait_for_first
+from twistedetcd.client.waiting import wait_for_first
 from twistedetcd.errors import EtcdError, JobLostError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse
+from twistedetcd.util.waiters import OneShotSignal
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient

@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import enqueue_and_wait_until_first
-from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import EtcdError
+from twistedetcd.util.waiters import OneShotSignal
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
