@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import (
@@ -18,6 +18,9 @@ from twistedetcd.cli.flags import (
     Flag,
 )
 from twistedetcd.cli.numbers import format_duration
+
+if TYPE_CHECKING:
+    from twistedetcd.protocols.tls import TLSOptions
 
 GLOBAL_FLAGS = (
     Flag("cacert", TEXT_TYPE, "", "PEM file of the CAs trusted to sign server certificates"),
@@ -133,3 +136,18 @@ def uses_tls_by_default(settings: Mapping[str, Any]) -> bool:
     """Return whether the global flags ask for TLS at an endpoint without a scheme."""
     tls_flags = ("cert", "cacert", "insecure-skip-tls-verify")
     return any(settings[name] for name in tls_flags) or not settings["insecure-transport"]
+
+
+def tls_options(settings: Mapping[str, Any]) -> TLSOptions | None:
+    """Return the TLS options that the global flags ask for, if any."""
+    if not uses_tls_by_default(settings):
+        return None
+    from twistedetcd.protocols.tls import TLSOptions  # It loads OpenSSL.
+
+    return TLSOptions(
+        cert_file=settings["cert"],
+        key_file=settings["key"],
+        trusted_ca_file=settings["cacert"],
+        skip_verify=settings["insecure-skip-tls-verify"],
+        protocols=(b"h2",),
+    )
