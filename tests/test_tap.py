@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import ctypes
 import errno
 import gc
 import io
@@ -12,15 +11,12 @@ import signal
 import subprocess
 import sys
 import threading
-import time
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
 
 from twisted.application.service import Application, IServiceMaker, MultiService, Service
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.error import ReactorNotRunning
 from twisted.logger import ILogObserver, LogLevel, formatEvent
 from twisted.plugin import getPlugins
 from twisted.python.failure import Failure
@@ -32,16 +28,10 @@ from tests.logs import captured_logs
 from tests.tiers import extended
 from tests.unix_sockets import socket_path
 from twistedetcd import tap
+from twistedetcd.cli.daemon import exiting, signals
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
-from twistedetcd.tap import (
-    MemberProcess,
-    Options,
-    makeService,
-    tune_allocator,
-    tune_pypy_jit,
-    use_monotonic_clock,
-)
+from twistedetcd.tap import MemberProcess, Options, makeService
 from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
 from twistedetcd.util.waiters import OneShotSignal
 
@@ -51,51 +41,6 @@ ANY_PORTS = (
     "--listen-peer-urls=http://127.0.0.1:0",
 )
 """A start checks its ports, and another process may hold the default ones."""
-
-
-class MemoryTests(SynchronousTestCase):
-    """Tuning of the C allocator."""
-
-    def test_allocator_is_tuned_only_if_libc_has_mallopt(self) -> None:
-        for library, expected_calls in ((_FakeLibc(), 2), (object(), 0)):
-            self.patch(ctypes, "CDLL", lambda name, value=library: value)
-            tune_allocator()
-            self.assertEqual(expected_calls, len(getattr(library, "calls", ())))
-
-
-class _FakeLibc:
-    def __init__(self) -> None:
-        self.calls: list[tuple[int, int]] = []
-
-    def mallopt(self, parameter: int, value: int) -> int:
-        self.calls.append((parameter, value))
-        return 1
-
-
-class CompilerTests(SynchronousTestCase):
-    """Tuning of the JIT compiler."""
-
-    def test_jit_loop_unrolling_is_disabled_only_on_pypy(self) -> None:
-        parameters: list[str] = []
-        modules = {"pypyjit": SimpleNamespace(set_param=parameters.append)}
-        self.patch(tap, "import_module", modules.pop)
-        for interpreter, expected in (("CPython", []), ("PyPy", ["rewrite", "heap"])):
-            self.patch(tap, "python_implementation", lambda name=interpreter: name)
-            tune_pypy_jit()
-            self.assertEqual(
-                expected, [name for name in ("rewrite", "unroll", "heap") if name in str(parameters)]
-            )
-
-
-class TimeTests(SynchronousTestCase):
-    """The reactor's clock in a standalone process."""
-
-    def test_reactor_uses_monotonic_clock_unless_it_already_has_timers(self) -> None:
-        for waiting, expected in (([], time.monotonic), (["a timer"], time.time)):
-            self.patch(reactor, "seconds", time.time)
-            self.patch(reactor, "getDelayedCalls", lambda value=waiting: value)
-            use_monotonic_clock()
-            self.assertIs(expected, reactor.seconds)  # type: ignore[attr-defined]
 
 
 class TapCase(SynchronousTestCase):
@@ -248,7 +193,7 @@ class ProcessTests(TapCase):
         self.patch(tap.yielding, "is_standalone_process", False)
         self.patch(tap, "ReactorWatchdog", lambda reactor, limit_seconds: Service())
         for name in ("dump_threads_on_sigquit", "ignore_signals"):
-            self.patch(tap, name, lambda: None)
+            self.patch(signals, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
         return MemberProcess(self.options(*ANY_PORTS, *flags).config, own_log=False), exit_actions
 
@@ -295,10 +240,10 @@ class ProcessTests(TapCase):
             if served:
                 process._etcd_service._ready_signal.fire()
             process._etcd_service._handle_fatal_error(Failure(MemberError("the disk is full")))
-            self.assertEqual([tap._flush_and_exit_with_failure, "stop"], exit_actions)
+            self.assertEqual([exiting._flush_and_exit_with_failure, "stop"], exit_actions)
         statuses: list[int] = []
         self.patch(os, "_exit", statuses.append)
-        tap._flush_and_exit_with_failure()
+        exiting._flush_and_exit_with_failure()
         self.assertEqual([1], statuses)
 
     def test_member_removed_while_serving_logs_the_reason_and_exits_with_0(self) -> None:
@@ -332,7 +277,7 @@ class ProcessTests(TapCase):
         with captured_logs() as logged:
             self.successResultOf(process.stopService())
         self.assertEqual(["stopping the member: the disk is full"], [formatEvent(event) for event in logged])
-        self.assertEqual([tap._flush_and_exit_with_failure, "stop"], exit_actions)
+        self.assertEqual([exiting._flush_and_exit_with_failure, "stop"], exit_actions)
         self.patch(process._etcd_service, "stopService", lambda: fail(ValueError("a fault")))
         self.successResultOf(process.stopService())
         self.assertEqual(1, len(self.flushLoggedErrors(ValueError)))
@@ -360,33 +305,6 @@ class ProcessTests(TapCase):
             self.assertEqual([signal.SIG_DFL], during)
             self.assertIs(signal.default_int_handler, signal.getsignal(signal.SIGINT))
             during.clear()
-
-    def test_unused_signals_are_ignored_unless_they_have_a_handler(self) -> None:
-        existing_handlers: Any = {signal.SIGUSR1: lambda *_: None}
-        installed: dict[int, Any] = {}
-        self.patch(signal, "getsignal", lambda number: existing_handlers.get(number, signal.SIG_DFL))
-        self.patch(signal, "signal", installed.__setitem__)
-        tap.ignore_signals()
-        self.assertEqual({signal.SIG_IGN}, set(installed.values()))
-        self.assertIn(signal.SIGUSR2, installed)
-        self.assertNotIn(signal.SIGUSR1, installed)
-        self.assertEqual(
-            set(), {signal.SIGHUP, signal.SIGTERM, signal.SIGINT, signal.SIGQUIT} & set(installed)
-        )
-
-    def test_repeated_reactor_stop_does_not_raise(self) -> None:
-        calls: list[str] = []
-
-        def stop() -> None:
-            calls.append("stop")
-            if len(calls) > 1:
-                raise ReactorNotRunning
-
-        self.patch(reactor, "stop", stop)
-        tap.make_reactor_stop_idempotent()
-        for _ in range(3):
-            reactor.stop()  # type: ignore[attr-defined]
-        self.assertEqual(3, len(calls))
 
     def test_service_manager_is_notified_when_ready_and_when_stopping(self) -> None:
         manager = Manager(socket_path(self))

@@ -2,10 +2,12 @@
 
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock, skipUnless
 
+from twisted.internet import reactor
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
@@ -56,3 +58,14 @@ class SystemTests(SynchronousTestCase):
                 system.increase_descriptor_limit()
             resource.setrlimit.assert_called_with(resource.RLIMIT_NOFILE, (10240, 2**63 - 1))
             self.assertEqual(warnings, len(events))
+
+
+class TimeTests(SynchronousTestCase):
+    """The reactor's clock in a standalone process."""
+
+    def test_reactor_uses_monotonic_clock_unless_it_already_has_timers(self) -> None:
+        for waiting, expected in (([], time.monotonic), (["a timer"], time.time)):
+            self.patch(reactor, "seconds", time.time)
+            self.patch(reactor, "getDelayedCalls", lambda value=waiting: value)
+            system.use_monotonic_clock()
+            self.assertIs(expected, reactor.seconds)  # type: ignore[attr-defined]

@@ -1,7 +1,11 @@
 """
 What the ``twistedetcd`` program does as the owner of its process; an embedded member uses none of it.
 
-``system`` sets the process name, reactor and limits, and ``logs`` the log outputs. ``startup_report``
-reports to ``twistd``, and ``notify`` and ``journal`` to systemd. ``watchdog`` disconnects the clients of a
-blocked reactor, and ``start_progress`` distinguishes a slow start from a stalled one.
+``system`` sets the process name, reactor and limits, and ``tuning`` the allocator and garbage collector.
+``signals`` installs the signal handlers, and ``exiting`` ends the process. ``log_outputs`` opens the log,
+and ``logs`` formats it. ``startup_report`` reports to ``twistd``, and ``notify`` and ``journal`` to systemd.
+``watchdog`` disconnects the clients of a blocked reactor, and ``start_progress`` distinguishes a slow start
+from a stalled one. ``image`` has the conventions of the container image.
+
+`twistedetcd.tap` calls these modules, and none of them imports it.
 """

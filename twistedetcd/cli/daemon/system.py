@@ -1,4 +1,4 @@
-"""Operating system settings of a standalone process: its name, reactor and file descriptor limit."""
+"""Operating system settings of a standalone process: its name, reactor, clock and file descriptor limit."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ import resource
 import select
 import shutil
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from twisted.application.reactors import installReactor
 from twisted.python.runtime import platform
@@ -38,6 +40,19 @@ def avoid_select_reactor() -> None:
     """Avoid Twisted's default on macOS, ``select``, which is limited to 1,024 descriptors."""
     if platform.isMacOSX() and "twisted.internet.reactor" not in sys.modules:
         installReactor("kqueue" if hasattr(select, "kqueue") else "poll")
+
+
+def use_monotonic_clock() -> None:
+    """
+    Switch the reactor to the monotonic clock, so that setting the wall clock back does not delay timers.
+
+    Call this after twistd forks and before any timer is scheduled.
+    """
+    from twisted.internet import reactor
+
+    clock: Any = reactor
+    if not clock.getDelayedCalls():
+        clock.seconds = time.monotonic
 
 
 def increase_descriptor_limit() -> None:

@@ -11,11 +11,11 @@ from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from twistedetcd.cli.daemon import image
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError
-from twistedetcd.startup import image
 
-ENTRY_POINT = Path(__file__).resolve().parents[2] / "deploy/entrypoint.sh"
+ENTRY_POINT = Path(__file__).resolve().parents[3] / "deploy/entrypoint.sh"
 
 
 class ImageTests(SynchronousTestCase):
