@@ -63,6 +63,12 @@ class LocalFilesTests(SynchronousTestCase):
         with self.assertRaisesRegex(FileNotFoundError, f"Dangling symbolic link: '{path}'"):
             LocalFiles().make_directory(path)
 
+    def test_make_directory_accepts_a_path_that_ends_with_a_dot_or_a_slash(self) -> None:
+        for name, ending in (("dot", "/."), ("slash", "/"), ("both", "/./"), ("nested/dot", "/./.")):
+            path = os.path.join(self.directory, name)
+            self.files.make_directory(path + ending)
+            self.assertEqual([], os.listdir(path))
+
     def test_new_files_and_directories_are_accessible_only_to_the_owner(self) -> None:
         inner = os.path.join(self.directory, "a", "b")
         self.files.make_directory(inner)
