@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 import sys
+from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -160,6 +161,26 @@ class SyncFailureTests(StoreDirectoryCase):
 
     def test_sigint_handler_that_exits_after_store_replacement_loses_no_data(self) -> None:
         self.assertRaises(SystemExit, self.defragment_with_sigint, lambda *_: sys.exit())
+        self.assertEqual([b"first"], self.keys())
+
+    def test_exit_during_a_defragmentation_at_startup_closes_each_store_once(self) -> None:
+        closed = []
+        close, make_active = LMDBBackend.close, ReplacementStore.make_active
+
+        def record_close(backend: LMDBBackend) -> None:
+            closed.append(backend)
+            close(backend)
+
+        def interrupt_and_make_active(replacement: ReplacementStore) -> None:
+            signal.raise_signal(signal.SIGINT)
+            make_active(replacement)
+
+        self.patch(LMDBBackend, "close", record_close)
+        self.patch(LMDBBackend, "size_in_use_bytes", lambda _: 0)  # The whole store counts as free.
+        self.patch(ReplacementStore, "make_active", interrupt_and_make_active)
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, lambda *_: sys.exit()))
+        self.assertRaises(SystemExit, open_backend, "lmdb", self.directory, free_bytes_max=1)
+        self.assertEqual([1, 1], list(Counter(closed).values()))
         self.assertEqual([b"first"], self.keys())
 
     def test_application_receives_a_sigint_that_arrived_during_store_replacement(self) -> None:
