@@ -56,6 +56,20 @@ class RestoreTests(SynchronousTestCase):
         self.assertEqual((Event.DELETE, b"m/b", b"new"), (deleted.type, deleted.kv.key, changed.kv.value))
         self.assertEqual(({b"m/a": changed.kv}, 2), (mirror.records, mirror.revision))
 
+    def test_catch_up_waits_for_the_reload_even_if_a_loop_holds_it_back(self):
+        self.back_up()
+        self.result(self.client.put("m/a", "lost"))
+        mirror = self.client.mirror(*prefix("m/"))
+        events = aiter(mirror)
+        self.result(anext(events))
+        self.restore()
+        catching_up = mirror.catch_up()
+        self.cluster.advance(3)
+        self.assertNoResult(catching_up)
+        self.assertEqual(Event.DELETE, self.result(anext(events)).type)
+        self.result(catching_up)
+        self.assertEqual({}, mirror.records)
+
     def refill_while_cut_off(self, *keys):
         """Restore the backup, and write past the old revision before the client reconnects."""
         self.cluster.advance(1)
@@ -181,6 +195,7 @@ class RestoreTests(SynchronousTestCase):
         for records in (mirror.records, mirror.copy()):
             self.assertEqual((b"on", b"on"), (records["é"].value, records.get("é").value))
             self.assertEqual((True, False, 7), ("é" in records, "no" in records, records.get("no", 7)))
+            self.assertEqual((["é".encode()], False), (list(records), "é" in records.keys()))  # noqa: SIM118
 
     def test_restore_between_a_mirrors_read_and_its_watch_is_noticed(self):
         self.back_up()

@@ -64,7 +64,11 @@ class WithdrawalTests(ClusterMixin, SynchronousTestCase):
 
     @extended
     def test_cancellation_is_immediate_and_its_cleanup_lasts_at_most_a_second(self):
-        jobs = [self.lock._acquire(None), self.semaphore._acquire(60), self.election._make_campaign_job("")]
+        jobs = [
+            self.lock._acquire(None),
+            self.semaphore._acquire(60),
+            self.election._make_campaign_job("", None),
+        ]
         attempts = [self.start(job) for job in jobs]
         self.cluster.advance(1)
         self.cluster.pause("m1")

@@ -137,6 +137,11 @@ class ClientTests(RetryMixin, SynchronousTestCase):
         self.mirror = self.connect().mirror(WORK)
         self.check_failing("Range")
 
+    def test_wait_for_a_mirror_that_cannot_load(self):
+        loading = self.connect().mirror(WORK).wait_synced(DAY_SECONDS)
+        self.check_failing("Range")
+        self.successResultOf(loading)
+
     def test_renewal(self):
         self.attempts_per_minute_max = 400  # A renewal hurries, because its lease of 3 s would expire.
         lease = Lease(self.connect().channel, self.clock, id=1, ttl_seconds=3)

@@ -1,9 +1,9 @@
 """
 An etcd client for Twisted applications, and its gRPC transport.
 
-- ``client``: the high-level API over any `IChannel`: keys, transactions (``txn``, ``stm``), watches
-  (``watch``, ``mirror``), leases, locks (``ownership``, ``lock_callbacks``) and elections (``queue``), and
-  key namespaces (``prefixed``).
+- ``client``: the high-level API over any `IChannel`: keys (``creation``), transactions (``txn``, ``stm``),
+  watches (``watch``, ``mirror``), leases, locks (``ownership``, ``lock_callbacks``) and elections
+  (``queue``), and key namespaces (``prefixed``).
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
 - ``inspection``: its methods for key history, reverting, space usage and client load.

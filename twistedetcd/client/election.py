@@ -15,8 +15,10 @@ from twistedetcd.client.queue import (
     acquire_lock_if_free,
     call_with_retries,
     enqueue_and_wait_until_first,
+    grant_lease,
     ignore_lease,
 )
+from twistedetcd.client.timed_wait import TimedWait
 from twistedetcd.client.txn import as_bytes, put
 from twistedetcd.client.waiting import EnterableDeferred
 from twistedetcd.errors import CompactedError, ElectionNotLeaderError
@@ -69,43 +71,26 @@ class Election:
         self._election_name = name
         self._lease_ttl_seconds = ttl_seconds
 
-    def campaign(self, value: str | bytes) -> EnterableDeferred[Leadership]:
+    def campaign(self, value: str | bytes, timeout: float | None = None) -> EnterableDeferred[Leadership]:
         """
-        Become a candidate and wait to be elected.  Cancel the Deferred to withdraw.
+        Become a candidate that publishes ``value``, and wait to be elected.  Cancel the Deferred to withdraw.
+
+        Args:
+            value: What the election's observers see while this candidate leads.
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a leader.
 
         Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that another candidate leads.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
             SessionExpiredError: The candidate's lease expired while it was waiting.
             EtcdError: A request failed.
         """
-        campaigning = self._campaign_until_elected(as_bytes(value, "a value"))
-        return EnterableDeferred(Deferred.fromCoroutine(campaigning))
+        return EnterableDeferred(self._wait_until_elected(value, timeout))
 
-    async def _campaign_until_elected(
-        self, value: bytes, on_lease: LeaseObserver = ignore_lease
-    ) -> Leadership:
-        lease = await self._client.lease(self._lease_ttl_seconds)
-        on_lease(lease)
-        try:
-            position = await lease.during(
-                enqueue_and_wait_until_first(self._client, self._election_name, value, lease)
-            )
-        except BaseException:
-            lease.give_up()
-            raise
-        return Leadership(self._client, position, lease)
-
-    async def _campaign_if_vacant(self, value: str | bytes, on_lease: LeaseObserver) -> Leadership | None:
-        value, position = as_bytes(value, "a value"), None
-        lease = await self._client.lease(self._lease_ttl_seconds)
-        on_lease(lease)
-        try:
-            position = await lease.during(
-                acquire_lock_if_free(self._client, self._election_name, lease, value)
-            )
-        finally:
-            if position is None:
-                lease.give_up()
-        return None if position is None else Leadership(self._client, position, lease)
+    def _wait_until_elected(
+        self, value: str | bytes, timeout: float | None, on_lease: LeaseObserver = ignore_lease
+    ) -> Deferred[Leadership]:
+        return _LeadershipWait(self, as_bytes(value, "a value"), on_lease).start(timeout)
 
     def leader(self) -> Deferred[KeyValue | None]:
         """Return the current leader's key and proclaimed value, or ``None`` if there is no leader."""
@@ -132,3 +117,35 @@ class Election:
                     await watch.next()
             finally:
                 watch.cancel()
+
+
+class _LeadershipWait(TimedWait[Leadership]):
+    """One call of `Election.campaign`."""
+
+    def __init__(self, election: Election, value: bytes, on_lease: LeaseObserver) -> None:
+        name = election._election_name
+        super().__init__(election._client, f"the leadership of {name!r}", candidate_key_range(name)[0])
+        self._election = election
+        self._value = value
+        self._on_lease = on_lease
+        self._lease_id: int | None = None
+
+    async def _acquire(self, wait: bool) -> Leadership | None:
+        client, name, position = self._client, self._election._election_name, None
+        lease = await grant_lease(client, self._election._lease_ttl_seconds, self._outlasts_outages)
+        self._lease_id = lease.id
+        self._on_lease(lease)
+        try:
+            position = await lease.during(
+                enqueue_and_wait_until_first(client, name, self._value, lease)
+                if wait
+                else acquire_lock_if_free(client, name, lease, self._value)
+            )
+        finally:
+            if position is None:
+                lease.give_up()
+        return None if position is None else Leadership(client, position, lease)
+
+    async def _is_blocked(self) -> bool:
+        leader = await self._election.leader()
+        return leader is not None and leader.lease != self._lease_id

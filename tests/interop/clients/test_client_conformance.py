@@ -301,6 +301,42 @@ class ClientSuite:
         [failed] = (await done(client.range(*prefix("Q/")))).kvs
         self.assertEqual((True, b"b"), (failed.key.startswith(b"Q/.queue/failed/"), failed.value))
 
+    @on_all_clients
+    async def test_mirror_catches_up_with_created_and_deleted_keys(self, client):
+        mirror = client.mirror(*prefix("m/"))
+        await done(mirror.wait_synced(timeout=60))
+        self.assertTrue(await done(client.create("m/a", "1")))
+        self.assertTrue(await done(client.create("m/b", "1", ttl_seconds=600)))
+        self.assertFalse(await done(client.create("m/a", "2", ttl_seconds=600)))
+        await done(client.delete("m/b"))
+        await done(client.put("elsewhere", ""))
+        await done(mirror.catch_up())
+        self.assertEqual({b"m/a": b"1"}, {key: record.value for key, record in mirror.records.items()})
+
+    @on_all_clients
+    async def test_campaign_times_out_behind_a_leader(self, client):
+        async with using(client.election("E").campaign("me", timeout=60)):
+            with self.assertRaises(errors.WaitTimeoutError):
+                await done(client.election("E").campaign("you", timeout=0.01))
+
+    @on_all_clients
+    async def test_job_is_delayed_and_a_failed_job_is_requeued(self, client):
+        jobs = client.queue("Q", max_attempts=2)
+        for value in "ab":
+            await done(jobs.put(value))
+        async with using(jobs.take()) as job:
+            await done(job.release(delay_seconds=600))
+        for _ in range(2):
+            async with using(jobs.take()) as job:
+                with self.assertRaises(ValueError):
+                    await done(job.release(delay_seconds=-1))
+        with self.assertRaises(errors.WaitTimeoutError):
+            await done(jobs.take(timeout=0))
+        [failed] = await done(jobs.failed())
+        self.assertTrue(await done(jobs.requeue(failed.key)))
+        async with using(jobs.take()) as job:
+            self.assertEqual((b"b", 1), (job.value, job.attempts))
+
 
 class OurMemberTests(ClientSuite, ServerMixin, TestCase):
     # Otherwise the member could clear the alarm that a test raises before that test has seen it.
