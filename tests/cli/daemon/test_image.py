@@ -187,7 +187,7 @@ class ImageTests(SynchronousTestCase):
 
 
 class EntryPointTests(SynchronousTestCase):
-    def client_urls(self, listen: str, advertise: str) -> list[str]:
+    def client_urls(self, listen: str, advertise: str, *arguments: str) -> list[str]:
         """Run the entry point with a fake server, and return the URLs that the server receives."""
         programs = Path(self.mktemp()).absolute()
         programs.mkdir()
@@ -202,7 +202,12 @@ class EntryPointTests(SynchronousTestCase):
             "ETCD_LISTEN_CLIENT_URLS": listen,
             "ETCD_ADVERTISE_CLIENT_URLS": advertise,
         }
-        return subprocess.check_output(["/bin/sh", ENTRY_POINT], env=environment, text=True).splitlines()
+        return subprocess.check_output(
+            ["/bin/sh", ENTRY_POINT, *arguments], env=environment, text=True
+        ).splitlines()
+
+    def test_run_is_an_argument_of_the_server(self) -> None:
+        self.assertEqual(["", ""], self.client_urls("", "", "run", "--", "gunicorn"))
 
     def test_advertised_url_has_a_default_only_beside_the_default_listening_url(self) -> None:
         default, other = "http://0.0.0.0:2379", "https://10.0.0.1:2379"
