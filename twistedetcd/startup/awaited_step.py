@@ -6,6 +6,7 @@ from enum import StrEnum
 
 SECOND_WORKER_ADVICE = (
     "the likely cause is a second worker process that starts the same member; "
+    "put `twistedetcd run --` before the server's command instead, or use a separate service; "
     'see "Several worker processes" in docs/asyncio.md'
 )
 """Why an embedded member waits for `AwaitedStep.DIRECTORY_LOCK`."""
