@@ -28,6 +28,7 @@ from twistedetcd.util.log_events import format_host_port, log_event
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.waiters import Waiters
 
 PEER_PORT_CONNECTIONS_MAX = 256
 """
@@ -165,7 +166,7 @@ class PeerPortFactory(Factory):
         self.connections: dict[PeerPortProtocol, None] = {}
         self.idle_connections = IdleConnections(clock)
         self._log_limiter = log_limiter
-        self._close_waiters: list[Deferred[None]] = []
+        self._close_waiters: Waiters[None] = Waiters()
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
         self.idle_connections.on_accept()
@@ -184,15 +185,14 @@ class PeerPortFactory(Factory):
     def remove_connection(self, connection: PeerPortProtocol) -> None:
         """Stop tracking a closed connection."""
         self.connections.pop(connection, None)
-        while self._close_waiters and not self.connections:
-            self._close_waiters.pop().callback(None)
+        if not self.connections:
+            self._close_waiters.notify(None)
 
     def close_connections(self) -> Deferred[None]:
         """Close all connections; the Deferred fires once none is left."""
         if not self.connections:
             return succeed(None)
-        closed = Deferred[None]()
-        self._close_waiters.append(closed)
+        closed = self._close_waiters.wait()
         for connection in list(self.connections):
             connection.transport.abortConnection()
         return closed

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from threading import Thread
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, FailureGroup, race
+from twisted.internet.defer import CancelledError, Deferred, FailureGroup, fail, race
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.error import ConnectingCancelledError, DNSLookupError
 from twisted.internet.interfaces import (
@@ -27,6 +27,7 @@ from zope.interface import implementer
 
 from twistedetcd.sockets.reuse import CancellableEndpoint
 from twistedetcd.util.tracebacks import drop_traceback
+from twistedetcd.util.waiters import Waiters
 
 CONCURRENT_LOOKUPS_MAX = 64
 """Maximum number of concurrent DNS lookups, each of which uses a thread."""
@@ -77,7 +78,7 @@ class HostResolver:
         # Not a default argument, because gevent may replace the function after this module is imported.
         self._getaddrinfo: Callable[..., Any] = getaddrinfo or socket.getaddrinfo
         self._run_in_thread = run
-        self._waiters_by_host: dict[str, list[Deferred[Sequence[str]]]] = {}
+        self._waiters_by_host: dict[str, Waiters[Sequence[str]]] = {}
         self._last_addresses_by_host: dict[str, Sequence[str]] = {}
 
     def look_up(self, host: str) -> Deferred[Sequence[str]]:
@@ -87,22 +88,17 @@ class HostResolver:
         Raises:
             DNSLookupError: The name does not resolve, or too many lookups are in flight.
         """
-        waiter: Deferred[Sequence[str]] = Deferred()
         if host in self._waiters_by_host:
-            # A lookup may hang for ever, while its callers time out and ask again.
-            waiting = [one for one in self._waiters_by_host[host] if not one.called]
-            self._waiters_by_host[host] = [*waiting, waiter]
-        elif len(self._waiters_by_host) >= CONCURRENT_LOOKUPS_MAX:
-            waiter.errback(
-                DNSLookupError(f"too many concurrent DNS lookups (limit {CONCURRENT_LOOKUPS_MAX})")
-            )
-        else:
-            self._waiters_by_host[host] = [waiter]
-            try:
-                self._run_in_thread(lambda: self._resolve_host_blocking(host))
-            except RuntimeError as error:
-                last_addresses = self._last_addresses_by_host.get(host)
-                self._on_resolved(host, last_addresses or Failure(DNSLookupError(str(error))))
+            return self._waiters_by_host[host].wait()
+        if len(self._waiters_by_host) >= CONCURRENT_LOOKUPS_MAX:
+            return fail(DNSLookupError(f"too many concurrent DNS lookups (limit {CONCURRENT_LOOKUPS_MAX})"))
+        self._waiters_by_host[host] = Waiters()
+        waiter = self._waiters_by_host[host].wait()
+        try:
+            self._run_in_thread(lambda: self._resolve_host_blocking(host))
+        except RuntimeError as error:
+            last_addresses = self._last_addresses_by_host.get(host)
+            self._on_resolved(host, last_addresses or Failure(DNSLookupError(str(error))))
         return waiter
 
     def _resolve_host_blocking(self, host: str) -> None:
@@ -118,8 +114,7 @@ class HostResolver:
     def _on_resolved(self, host: str, result: Sequence[str] | Failure) -> None:
         if not isinstance(result, Failure):
             self._last_addresses_by_host[host] = result
-        for waiter in self._waiters_by_host.pop(host):
-            waiter.callback(result)  # a Failure runs the errbacks
+        self._waiters_by_host.pop(host).notify(result)
 
 
 @implementer(IStreamClientEndpoint)

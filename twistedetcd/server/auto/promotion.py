@@ -17,6 +17,7 @@ from twistedetcd.server.messaging.peer_rpcs import AUTO_PROMOTE_RPC
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import routine
 from twistedetcd.util.logger import Logger
+from twistedetcd.util.waiters import Waiters
 
 STABLE_SECONDS_MIN = 10.0
 REQUEST_GAP_SECONDS_MAX = 3.0
@@ -104,7 +105,7 @@ class PromotionRequester:
         self._context = context
         self._identity = identity
         self._is_asking = False
-        self._waiters: list[Deferred[None]] = []
+        self._waiters: Waiters[None] = Waiters()
 
     @property
     def _is_waiting(self) -> bool:
@@ -116,9 +117,7 @@ class PromotionRequester:
         """Fire once this member, which must be ready, is not waiting for its promotion."""
         if not self._is_waiting:
             return succeed(None)
-        waiter: Deferred[None] = Deferred()
-        self._waiters.append(waiter)
-        return waiter
+        return self._waiters.wait()
 
     def poll(self) -> None:
         """Ask the leader, unless a request is in flight or none is needed."""
@@ -127,9 +126,7 @@ class PromotionRequester:
                 Deferred.fromCoroutine(self._ask())
         elif not self._context.cluster.is_removed(self._context.peers.member_id):
             self._context.actions.clear_pending("promote")
-            while self._waiters:
-                if not (waiter := self._waiters.pop()).called:  # its owner may have cancelled or failed it
-                    waiter.callback(None)
+            self._waiters.notify(None)
 
     async def _ask(self) -> None:
         context = self._context

@@ -15,6 +15,7 @@ from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.statistics import Histogram
+from twistedetcd.util.waiters import Waiters
 
 
 class CompactionQueue:
@@ -39,7 +40,7 @@ class CompactionQueue:
         self.duration_ms_histogram = Histogram(100, 2, 14)
         self.last_finished_at: float | None = None
         self._pending_compactions: deque[Work[None]] = deque()
-        self._idle_waiters: list[Deferred[None]] = []
+        self._idle_waiters: Waiters[None] = Waiters()
         self._is_compacting = False
         self._is_stopped = False
 
@@ -78,9 +79,7 @@ class CompactionQueue:
             return fail(StoppedError())
         if not self._is_compacting:
             return succeed(None)
-        done: Deferred[None] = Deferred()
-        self._idle_waiters.append(done)
-        return done
+        return self._idle_waiters.wait()
 
     def stop(self) -> None:
         """Stop compacting; the next start resumes the work."""
@@ -103,18 +102,14 @@ class CompactionQueue:
                 self._start_next_compaction, self._on_compaction_failure
             )
             return
-        idle, self._idle_waiters = self._idle_waiters, []
-        for done in idle:
-            done.callback(None)
+        self._idle_waiters.notify(None)
 
     def _on_compaction_failure(self, failure: Failure) -> None:
         if failure.check(_CompactionObsoleteError):
             self._start_next_compaction()
             return
         self._is_stopped = True
-        idle, self._idle_waiters = self._idle_waiters, []
-        for done in idle:
-            done.errback(StoppedError())
+        self._idle_waiters.notify(Failure(StoppedError()))
         if not failure.check(StoppedError):
             self._on_fatal_error(failure)
 
