@@ -238,8 +238,8 @@ class ProcessTests(TapCase):
         for served in (False, True):
             process, exit_actions = self.process()
             if served:
-                process._etcd_service._ready_signal.fire()
-            process._etcd_service._handle_fatal_error(Failure(MemberError("the disk is full")))
+                process._etcd_service._lifecycle._next_ready.fire()
+            process._etcd_service._lifecycle.run.call_on_fatal(Failure(MemberError("the disk is full")))
             self.assertEqual([exiting._flush_and_exit_with_failure, "stop"], exit_actions)
         statuses: list[int] = []
         self.patch(os, "_exit", statuses.append)
@@ -248,9 +248,9 @@ class ProcessTests(TapCase):
 
     def test_member_removed_while_serving_logs_the_reason_and_exits_with_0(self) -> None:
         process, exit_actions = self.process()
-        process._etcd_service._ready_signal.fire()
+        process._etcd_service._lifecycle._next_ready.fire()
         with captured_logs() as logged:
-            process._etcd_service._handle_fatal_error(Failure(MemberRemovedError()))
+            process._etcd_service._lifecycle.run._on_member_failure(Failure(MemberRemovedError()))
         self.assertEqual(["stop"], exit_actions)
         self.assertEqual(
             ["the member has been permanently removed from the cluster"],
@@ -268,7 +268,7 @@ class ProcessTests(TapCase):
             self.assertEqual(0, self.assertRaises(SystemExit, process.startService).code)
         self.assertIn("removed from the cluster", str(logged[-1]["reason"]))
         process, exit_actions = self.process()
-        process._etcd_service._handle_fatal_error(Failure(MemberRemovedError()))
+        process._etcd_service._lifecycle.run.call_on_fatal(Failure(MemberRemovedError()))
         self.assertEqual(["stop"], exit_actions)
 
     def test_backend_error_at_shutdown_logs_one_line_and_exits_with_1(self) -> None:
@@ -316,7 +316,7 @@ class ProcessTests(TapCase):
         self.patch(process._etcd_service, "stopService", lambda: stopped)
         process.startService()
         self.assertEqual([], manager.received_states())
-        process._etcd_service._ready_signal.fire()
+        process._etcd_service._lifecycle._next_ready.fire()
         self.assertEqual(["READY=1"], manager.received_states())
         process.stopService()
         self.assertEqual(["STOPPING=1"], manager.received_states())
@@ -329,10 +329,10 @@ class ProcessTests(TapCase):
         self.patch(service, "stopService", Deferred)
         process.startService()
         service.on_reopening()  # during the first start
-        service._ready_signal.fire()
-        service._ready_signal = OneShotSignal()
+        service._lifecycle._next_ready.fire()
+        service._lifecycle._next_ready = OneShotSignal()
         service.on_reopening()
-        service._ready_signal.fire()
+        service._lifecycle._next_ready.fire()
         process.stopService()
         self.assertEqual(
             ["start_watchdog", "exempt_from_watchdog", "start_watchdog", "stop_watchdog"],
@@ -347,7 +347,7 @@ class ProcessTests(TapCase):
             self.patch(process._etcd_service, "startService", lambda: None)
             process.startService()
             if is_ready:
-                process._etcd_service._ready_signal.fire()
+                process._etcd_service._lifecycle._next_ready.fire()
             process._on_foreground_wait_timeout()
             self.assertEqual(expected, [name for name, *_ in notifier.method_calls if "watchdog" in name])
 
@@ -361,7 +361,7 @@ class ProcessTests(TapCase):
     def test_garbage_collector_is_tuned_before_the_start_and_startup_objects_are_frozen(self) -> None:
         process = makeService(self.options())
         self.assertEqual(["set_threshold", "freeze"], self.gc_calls)
-        process._etcd_service._ready_signal.fire()
+        process._etcd_service._lifecycle._next_ready.fire()
         self.assertEqual(["collect", "freeze"], self.gc_calls[2:])
 
     @extended

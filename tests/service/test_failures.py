@@ -46,7 +46,8 @@ class FailureTests(ServiceCase):
 
         with captured_logs() as events, mock.patch("os.pwrite", full):
             yield self.assertFailure(put(etcd, b"b"), RuntimeError)
-            yield deferLater(reactor, 0)
+            while not failures:
+                yield deferLater(reactor, 0)
         segment = Path(self.directory, "member/wal/0000000000000000-0000000000000000.wal").absolute()
         sentence = f"[Errno 28] No space left on device: '{segment}'"
         self.assertEqual([sentence], [failure.getErrorMessage() for failure in failures])
@@ -98,7 +99,7 @@ class FailureTests(ServiceCase):
         self.patch(listener_watch, "POLL_INTERVAL_SECONDS", 0.01)
         for kind, ports in {
             "client": lambda etcd: etcd.client_ports,
-            "metrics": lambda etcd: etcd._slot.opened.client_ports.metrics,
+            "metrics": lambda etcd: etcd._opened.client_ports.metrics,
             "peer": lambda etcd: etcd.member.clustering.peers._transport.listening_ports,
         }.items():
             failed: Deferred[Any] = Deferred()
@@ -122,7 +123,8 @@ class FailureTests(ServiceCase):
         etcd.member.node.wal.save = full
         with captured_logs() as events:
             yield self.assertFailure(put(etcd, b"a"), RuntimeError)
-            yield deferLater(reactor, 0)
+            while not failures:
+                yield deferLater(reactor, 0)
         [failure] = failures
         failure.trap(OSError)
         [logged] = [event for event in events if event["log_level"] == LogLevel.critical]

@@ -42,6 +42,7 @@ class ReplacedDirectoryTests(AutoCase):
         etcd = await self.start_and_copy()
         etcd.startService()
         await etcd.ready
+        await etcd.client.put("other", "")
         self.replace_directory_and_find_damage(etcd)
         self.assert_no_damage_record()
         await etcd.ready

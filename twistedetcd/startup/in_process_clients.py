@@ -1,8 +1,8 @@
-"""The in-process clients of a service, which outlast a reopening of its member."""
+"""The in-process clients of one run, which outlast a reopening of its member."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -13,26 +13,26 @@ from twistedetcd.errors import StoppedError
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.auto.messages import State as AutoState
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.startup.lifecycle import Lifecycle, State
-from twistedetcd.startup.member_slot import MemberSlot
-from twistedetcd.startup.open_member import OpenMember
+from twistedetcd.startup.member_host import MemberHost, OpenMember
 
 
 class InProcessClients:
     """
     Creates in-process clients, and connects them to whichever member may serve them.
 
-    Attributes:
-        fatal_error: Why the member has stopped, if it failed.
+    Args:
+        get_member: Returns the member, if one is open.
     """
 
-    def __init__(self, slot: MemberSlot, lifecycle: Lifecycle) -> None:
-        self._slot = slot
-        self._lifecycle = lifecycle
+    def __init__(self, host: MemberHost, get_member: Callable[[], OpenMember | None]) -> None:
+        self._host = host
+        self._get_member = get_member
         self._clients: list[EtcdClient] = []
         self._shared_clients_by_user: dict[str, EtcdClient] = {}
         self._is_in_outage = False
-        self.fatal_error: BaseException | None = None
+        self._may_hold_calls = True
+        """Whether a start is running that will release the calls that wait for it."""
+        self._fatal_error: BaseException | None = None
 
     def shared_client(self, user: str) -> EtcdClient:
         """
@@ -43,7 +43,7 @@ class InProcessClients:
         """
         client = self._shared_clients_by_user.get(user)
         # After a failure, the closed client stays, because its calls report the cause.
-        if client is None or (client._is_closing and self.fatal_error is None):
+        if client is None or (client._is_closing and self._fatal_error is None):
             if not self._has_member:
                 raise StoppedError(
                     "the member is not running; start the service and wait for its ready Deferred"
@@ -54,26 +54,26 @@ class InProcessClients:
 
     @property
     def _has_member(self) -> bool:
-        return self._slot.opened is not None or self._is_in_outage
+        return self._get_member() is not None or self._is_in_outage
 
     def create(self, user: str) -> EtcdClient:
         """Return a new client to pass to `connect`.  Only this method may be called in any thread."""
-        reactor = self._slot.reactor
+        reactor = self._host.reactor
         return EtcdClient(InProcessChannel(UNAVAILABLE_METHODS, reactor, user), reactor)
 
     def connect(self, client: EtcdClient) -> None:
         """Connect a new client to the member, or close it if the member is not running."""
-        opened, channel = self._slot.opened, client.channel
+        opened, channel = self._get_member(), client.channel
         assert isinstance(channel, InProcessChannel), "see create"
         if opened is not None and not self._is_in_outage and not _may_have_rival(opened):
             channel.attach(*_in_process_target(opened))
             if opened.assembly.member.must_hold_clients:
-                if self._lifecycle.state is State.STARTING:
+                if self._may_hold_calls:
                     channel.hold()
-                else:  # The start that would release the calls has ended.
+                else:
                     channel.detach()
-        if self.fatal_error is not None or not self._has_member:
-            channel.close(self.fatal_error)
+        if self._fatal_error is not None or not self._has_member:
+            channel.close(self._fatal_error)
         self._clients = [*(one for one in self._clients if not one.channel.closed), client]
 
     def begin_outage(self) -> None:
@@ -81,29 +81,30 @@ class InProcessClients:
         self._is_in_outage = True
 
     def end_outage(self) -> None:
-        """Note that a start has ended, with any result."""
+        """Note that no member will reopen."""
         self._is_in_outage = False
 
-    def attach(self) -> None:
-        """Connect all clients to the member, which has started."""
+    def attach(self, opened: OpenMember) -> None:
+        """Connect all clients to a member that has started."""
+        self._is_in_outage = self._may_hold_calls = False
         for channel in self._channels():
-            assert self._slot.opened is not None, "the member has started"
-            channel.attach(*_in_process_target(self._slot.opened))
+            channel.attach(*_in_process_target(opened))
 
     def detach(self) -> None:
         """Disconnect all clients, which they see as an outage."""
         for channel in self._channels():
             channel.detach()
 
-    def detach_held(self) -> None:
-        """Fail the calls that wait for the end of a start."""
+    def stop_holding_calls(self) -> None:
+        """Fail the calls that wait for the end of a start, and any later ones that would."""
+        self._may_hold_calls = False
         for channel in self._channels():
             if channel.is_holding:
                 channel.detach()
 
     def fail(self, error: BaseException) -> None:
         """Close all clients, and those that are opened later, with the cause of the member's failure."""
-        self.fatal_error = error
+        self._fatal_error = error
         # Closing a channel runs the application's callbacks.  One may open a client, which drops these.
         clients = self._clients
         for channel in self._channels():

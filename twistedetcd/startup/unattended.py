@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, NamedTuple
-
-from twisted.internet.defer import Deferred
+from collections.abc import Iterator
+from typing import Any
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import is_durable, select_plugin
@@ -21,6 +19,7 @@ from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_when_ready
 from twistedetcd.startup.auto.reopening import LastRun
 from twistedetcd.startup.awaited_step import AwaitedStep
+from twistedetcd.startup.join_steps import JoinSteps
 from twistedetcd.startup.restore_environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
 from twistedetcd.startup.waiting import AutoEnvironment
@@ -28,18 +27,6 @@ from twistedetcd.util.logger import Logger
 
 _BUILT_IN_TRANSPORTS = ("auto", "tcp", "rafthttp", "none")
 _log = Logger()
-
-
-class Starter(NamedTuple):
-    """The service that starts the member."""
-
-    reactor: Any
-    actions: AutomaticActions
-    on_waiting: Callable[[str], None]
-    lock_data_directory: Callable[[], Awaitable[bool]]
-    """See `twistedetcd.startup.waiting.AutoEnvironment`."""
-    open_member: Callable[[JoinInfo | None], Awaitable[Deferred[None]]]
-    """Opens the data directory, and returns a Deferred of the member's readiness."""
 
 
 def describe_plugin_limits(config: Config) -> Iterator[str]:
@@ -67,14 +54,21 @@ def describe_plugin_limits(config: Config) -> Iterator[str]:
 
 
 async def open_unattended(
-    config: Config, starter: Starter, last_run: LastRun | None, joined: JoinInfo | None
-) -> Deferred[None]:
+    config: Config,
+    reactor: Any,
+    actions: AutomaticActions,
+    steps: JoinSteps,
+    last_run: LastRun | None,
+    joined: JoinInfo | None,
+) -> None:
     """
-    Find the member its data or its place, and return the result of ``starter.open_member``.
+    Find the member its data or its place, and open it.
 
     Args:
         config: The member's configuration.
-        starter: The service.
+        reactor: A reactor with monotonic timers.
+        actions: Records what the member does by itself.
+        steps: Lock the directory, and open the member.
         last_run: How a self-managing member has just stopped in this process, if it has.
         joined: What the application has passed for a single member.
 
@@ -84,31 +78,31 @@ async def open_unattended(
     """
     for warning in describe_plugin_limits(config):
         _log.warn("{reason}", reason=warning)
-    network, probes = AutoNetwork(config, starter.reactor), WaitingProbes(config, starter.reactor)
+    network, probes = AutoNetwork(config, reactor), WaitingProbes(config, reactor)
 
-    async def open_member(place: JoinInfo | None) -> Deferred[None]:
+    async def open_member(place: JoinInfo | None) -> None:
         await probes.close()
-        return await starter.open_member(place if config.initial_cluster_state == "auto" else joined)
+        await steps.open_member(place if config.initial_cluster_state == "auto" else joined)
 
     def on_waiting(step: str) -> None:
-        starter.on_waiting(step)
+        steps.on_waiting(step)
         # The lock's holder probably holds the ports.
         if config.restore_if_empty and step != AwaitedStep.DIRECTORY_LOCK:
             probes.open()
 
     environment = AutoEnvironment(
-        starter.reactor,
+        reactor,
         LocalFiles(),
         random.SystemRandom().randrange,
         network.send,
         network.listen,
-        starter.actions,
+        actions,
         on_waiting,
-        open_restore_environment(config, starter.reactor),
-        starter.lock_data_directory,
+        open_restore_environment(config, reactor),
+        steps.lock_data_directory,
     )
     try:
-        return await open_when_ready(config, environment, open_member, last_run)
+        await open_when_ready(config, environment, open_member, last_run)
     except OSError as error:
         if is_system_error(error):
             raise MemberError(str(error)) from error

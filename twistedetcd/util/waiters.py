@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import weakref
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 ResultT = TypeVar("ResultT")
@@ -72,3 +73,15 @@ class OneShotSignal(Waiters[None]):
             self._drop_unreferenced_waiter()  # it would log the failure as unhandled
             self.has_fired, self._fired_with_failure = True, failure
             self.notify(failure)
+
+
+async def run_to_end(step: Deferred[Any], on_cancel: Callable[[], None] = lambda: None) -> None:
+    """Wait for a step of a stop, and raise its error.  A cancellation only calls ``on_cancel``."""
+    ended = OneShotSignal()
+    step.addCallbacks(lambda _: ended.fire(), ended.fire)
+    while not ended.has_fired:
+        try:
+            await ended.wait()
+        except CancelledError:
+            on_cancel()
+    await ended.wait()

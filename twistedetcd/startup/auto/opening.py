@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import TypeVar
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
@@ -28,16 +27,15 @@ from twistedetcd.startup.waiting import AutoEnvironment, WaitLog, lock_enrollmen
 from twistedetcd.util.logger import Logger
 
 HISTORY_RETRY_SECONDS = 3.0
-_OpenedT = TypeVar("_OpenedT")
 _log = Logger()
 
 
 async def open_when_ready(
     config: Config,
     environment: AutoEnvironment,
-    open_member: Callable[[JoinInfo | None], Awaitable[_OpenedT]],
+    open_member: Callable[[JoinInfo | None], Awaitable[None]],
     last_run: LastRun | None = None,
-) -> _OpenedT:
+) -> None:
     """
     Open a self-managing member, or a single one with ``--restore-if-empty``, once it has usable data.
 
@@ -46,9 +44,6 @@ async def open_when_ready(
         environment: The machine.
         open_member: Opens the data directory, given the new member's place if it has no WAL.
         last_run: How the member has just stopped in this process, if it may reopen after that.
-
-    Returns:
-        The result of ``open_member``.
 
     Raises:
         ConfigError: ``--initial-cluster`` is invalid.
@@ -62,9 +57,9 @@ async def open_when_ready(
     inspection = DirectoryInspection(directory, wal)
     is_auto = config.initial_cluster_state == "auto"
     if config.force_new_cluster and wal.exists() and (is_auto or not directory.has_automatic_restore):
-        opened = await open_member(None)
+        await open_member(None)
         discard_damage(directory)
-        return opened
+        return
     if is_auto and not wal.exists() and not files.exists(directory.identity_path):
         check_nearby_data(config, files)
     error, status = last_run or (None, None)
@@ -81,7 +76,8 @@ async def open_when_ready(
             try:
                 if not config.force_new_cluster:
                     await history.require_current()
-                return await open_member(None)
+                await open_member(None)
+                return
             except MustWait as wait:
                 if not waits.has_waited:
                     environment.on_waiting(AwaitedStep.BACKUP)
@@ -111,12 +107,14 @@ async def open_when_ready(
                 elif is_auto and not wal.exists():
                     place = await Enrollment(config, environment, directory, watch).run()
                     if place is not None:
-                        return await open_member(place)
+                        await open_member(place)
+                        return
                 elif not wal.exists():
                     wal.check_wal_plugin()
                     is_unused = inspection.is_unused()  # Otherwise opening it reports what is missing.
                     if not (is_unused and await restore_single_member(config, environment, directory, watch)):
-                        return await open_member(None)
+                        await open_member(None)
+                        return
             except DirectoryChangedError as changed:
                 _log.warn("looking at the data directory again: {reason}", reason=str(changed))
                 error = changed

@@ -33,8 +33,9 @@ from twistedetcd.interfaces import IBackend, LogOptions
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Message, MessageType
+from twistedetcd.testing.simulation.host import RETAINED_ENTRY_BYTES
 from twistedetcd.testing.simulation.journal import JournalBackend
-from twistedetcd.testing.simulation.process import RETAINED_ENTRY_BYTES, MemberProcess
+from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 from twistedetcd.testing.simulation.store_monitor import intercept
 

@@ -16,7 +16,7 @@ from twistedetcd.server.space import space_manager, usage
 from twistedetcd.server.storage import snapshots, store_copy
 from twistedetcd.testing import images
 from twistedetcd.testing.checks import Violation
-from twistedetcd.testing.simulation import process as simulated_process
+from twistedetcd.testing.simulation import host as simulated_host
 from twistedetcd.testing.simulation.administrator import ROOT_USER
 from twistedetcd.testing.simulation.dense.application import EmbeddedApplication
 from twistedetcd.testing.simulation.dense.interruptions import Interruptions
@@ -76,7 +76,7 @@ DENSE_CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
     (store_applier, "SLICE_KEYS"): (2, 1000),
     # A seed writes little, and for less time than usually passes between two purges.
     (snapshots, "PURGE_INTERVAL_SECONDS"): (0.3,),
-    (simulated_process, "WAL_SEGMENT_BYTES"): (2048, 8192),
+    (simulated_host, "WAL_SEGMENT_BYTES"): (2048, 8192),
 }
 
 
