@@ -20,7 +20,7 @@ class ArchitectureTests(SynchronousTestCase):
 
     def test_every_path_on_the_architecture_page_exists(self):
         paths = re.findall(r"`(\w+/[\w/.]*|\w+\.py)`", PAGE.read_text())
-        self.assertIn("startup/assembly", paths)
+        self.assertIn("runtime/assembly/member", paths)
         self.assertEqual([], [path for path in paths if not exists(path)])
 
     def test_every_path_in_the_steps_for_adding_an_rpc_exists(self):

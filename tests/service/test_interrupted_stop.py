@@ -11,8 +11,8 @@ from tests.files.directory_locks import is_locked
 from tests.service.support import reactor
 from tests.service.test_reopening import AutoCase
 from twistedetcd.errors import StoppedError
+from twistedetcd.runtime.joining.auto import enrollment
 from twistedetcd.service import EtcdService
-from twistedetcd.startup.auto import enrollment
 
 
 class CallingChild(Service):

@@ -12,8 +12,8 @@ from tests.service.test_reopening import AutoCase
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.files.damage import read_damage
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data import volume
 from twistedetcd.service import EtcdService
-from twistedetcd.startup import volume
 
 
 class ReplacedDirectoryTests(AutoCase):

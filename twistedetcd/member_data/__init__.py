@@ -1,7 +1,7 @@
 """
 Opens, creates, checks and converts the data of a member that is not running.
 
-A starting member (`twistedetcd.startup`) and the offline commands (`twistedetcd.cli.utl`) share this package,
+A starting member (`twistedetcd.runtime`) and the offline commands (`twistedetcd.cli.utl`) share this package,
 so they agree on what a data directory holds.  Missing data is an error: nothing here guesses at it.
 
 - ``disk`` opens a whole data directory.  ``membership_repair`` corrects it, by the rules in ``voters``.

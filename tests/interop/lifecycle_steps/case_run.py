@@ -26,7 +26,7 @@ from tests.interop.lifecycle_steps.leftovers import Leftovers
 from tests.interop.lifecycle_steps.points import SteppingReactor
 from twistedetcd import Config, prefix
 from twistedetcd.errors import EtcdError, StoppedError
-from twistedetcd.startup.volume import DirectoryChangedError
+from twistedetcd.member_data.volume import DirectoryChangedError
 
 POLL_SECONDS = 0.002
 RETRY_SECONDS = 0.05

@@ -23,8 +23,9 @@ from tests.interop.lifecycle_steps.case_run import CaseRun
 from tests.interop.lifecycle_steps.cases import Case, Setup
 from tests.interop.lifecycle_steps.points import SteppingReactor
 from twistedetcd.interfaces import LogOptions
-from twistedetcd.startup import volume, wal_options
-from twistedetcd.startup.auto import enrollment
+from twistedetcd.member_data import volume
+from twistedetcd.runtime.joining.auto import enrollment
+from twistedetcd.runtime.lifecycle import wal_options
 
 WAITS_PER_CASE_MAX = 5
 

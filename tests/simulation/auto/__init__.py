@@ -1,1 +1,1 @@
-"""Self-managing clusters: `server/auto` and `startup/auto`."""
+"""Self-managing clusters: `server/auto` and `runtime/joining/auto`."""

@@ -9,7 +9,7 @@ from tests.tiers import LONG
 from twistedetcd.files.set_aside import find_forked_copies
 from twistedetcd.files.small import read_file
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.startup.forked_copies import ForkedCopies
+from twistedetcd.runtime.assembly.forked_copies import ForkedCopies
 
 DIGEST_BYTES = 32
 ACTIVE_SECONDS = 35.0

@@ -1,1 +1,1 @@
-"""Automatic restores after a total loss: `startup/restoring`."""
+"""Automatic restores after a total loss: `runtime/joining/restoring`."""

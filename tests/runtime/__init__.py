@@ -1,0 +1,1 @@
+"""Running a member, from its first contact with a cluster to its stop."""

@@ -1,0 +1,1 @@
+"""How a new member finds its cluster or its data."""

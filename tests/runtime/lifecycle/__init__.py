@@ -1,0 +1,1 @@
+"""The threads, ports and child processes of a running member."""

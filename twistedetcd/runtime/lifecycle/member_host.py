@@ -1,0 +1,111 @@
+"""What a member's life cycle needs from its machine: real in ``local_host``, or simulated."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError
+from twistedetcd.interfaces import IFiles
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.runtime.assembly.member import MemberAssembly
+from twistedetcd.runtime.joining.auto.reopening import LastRun
+from twistedetcd.runtime.joining.steps import JoinSteps
+from twistedetcd.runtime.lifecycle.resources import Resources
+from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logger import Logger
+
+
+class OpenMember(Protocol):
+    """An assembled member, and its client ports."""
+
+    @property
+    def assembly(self) -> MemberAssembly:
+        """The member's components."""
+
+    async def listen_for_clients(self) -> None:
+        """Open the client ports, or raise `MemberError`."""
+
+    def close_client_ports(self) -> object:
+        """Stop listening.  A returned Deferred fires once the calls in flight have ended."""
+
+    def end_grace_period(self) -> None:
+        """Make `close_client_ports` abort the calls in flight."""
+
+    def disconnect(self) -> Deferred[Any]:
+        """Make a failed member look dead to its peers and clients, although its process goes on."""
+
+
+class MemberHost(Protocol):
+    """
+    The machine of one service, over all of its runs.
+
+    Attributes:
+        reactor: Schedules monotonic timers, from the first `prepare` on.
+        given_join_info: The member's identity in the cluster that it joins, if the application knows it.
+        owns_process: False if an application embeds the member.
+    """
+
+    reactor: Any
+    given_join_info: JoinInfo | None
+    owns_process: bool
+
+    @property
+    def config(self) -> Config:
+        """The configuration, with what the starts so far have discovered."""
+
+    @property
+    def files(self) -> IFiles:
+        """The file system."""
+
+    def prepare(self) -> None:
+        """Prepare for a run, or raise `MemberError`.  `release` undoes it."""
+
+    def try_lock(self) -> MemberError | None:
+        """
+        Lock the data directory until `release`, or return the error if another program holds the lock.
+
+        Call this again after any wait, because the path may lead to another directory by then.
+        """
+
+    def holds_directory(self) -> bool:
+        """Return whether the path still leads to the directory that is locked."""
+
+    def must_join(self) -> bool:
+        """Return whether the member needs `join`, because it may have to wait for others before it opens."""
+
+    async def join(self, steps: JoinSteps, last_run: LastRun | None) -> None:
+        """Find the member its cluster or its data, and then call ``steps.open_member``."""
+
+    def check_ports(self) -> MemberError | None:
+        """Before a first start writes anything, return why a peer port is unusable, if one is."""
+
+    def open(
+        self, join_info: JoinInfo | None, resources: Resources, on_failure: Callable[[Failure], None]
+    ) -> OpenMember:
+        """Assemble a member without starting it.  ``resources`` gets all that is opened, even on an error."""
+
+    def may_reopen(self, error: Exception) -> bool:
+        """Return whether an open member can recover from an error by joining again."""
+
+    def release(self) -> None:
+        """Unlock the data directory, once no member is open.  May be called more than once."""
+
+
+def log_member_event(log: Logger, message: str, config: Config, **details: str) -> None:
+    """Log a start or a stop, with the fields that identify the member."""
+    log_event(
+        log.info,
+        message,
+        **details,
+        name=config.name,
+        data_dir=config.data_dir,
+        listen_peer_urls=list(config.listen_peer_urls),
+        listen_client_urls=list(config.listen_client_urls),
+        advertise_client_urls=list(config.advertise_client_urls),
+        backend=config.backend,
+    )
