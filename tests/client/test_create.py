@@ -1,13 +1,16 @@
 """`create` among rivals, and when its request or response is lost."""
 
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd import errors
+from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH
 from twistedetcd.pb.rpc_pb2 import LeaseLeasesRequest
 from twistedetcd.testing.cluster import ClusterMixin
 
 TTL_SECONDS = 600
+REVOCATION_DELAY_SECONDS = 0.8
 
 
 class CreateTests(ClusterMixin, SynchronousTestCase):
@@ -101,6 +104,39 @@ class CreateTests(ClusterMixin, SynchronousTestCase):
         self.failureResultOf(creating, CancelledError)
         self.cluster.advance(1)
         self.assertRaises(errors.LeaseNotFoundError, self.result, self.other.txn(*late))
+
+    def delay_revocations(self):
+        send = self.client.channel.call
+
+        def call(path, *parts):
+            if path == LEASE_REVOKE_RPC_PATH:
+                return deferLater(self.cluster.clock, REVOCATION_DELAY_SECONDS, send, path, *parts)
+            return send(path, *parts)
+
+        self.patch(self.client.channel, "call", call)
+
+    def test_repeated_call_does_not_lose_to_the_write_of_a_cancelled_call(self):
+        self.delay_revocations()
+        held = self.hold_request(Deferred())
+        creating = self.create("first")
+        self.cluster.advance(1)
+        self.assertTrue(self.result(self.other.txn(*held)).succeeded)
+        creating.cancel()
+        self.failureResultOf(creating, CancelledError)
+        self.assertIs(True, self.result(self.create("second")))
+        self.cluster.advance(1)
+        self.assertEqual(b"second", self.result(self.other.get("k")).value)
+
+    def test_caller_that_gives_up_does_not_cancel_the_revocation(self):
+        self.delay_revocations()
+        self.hold_request(fail(errors.UnansweredError()))
+        creating = self.create()
+        self.cluster.advance(REVOCATION_DELAY_SECONDS / 2)
+        self.assertEqual(1, self.lease_count())
+        creating.cancel()
+        self.failureResultOf(creating, CancelledError)
+        self.cluster.advance(1)
+        self.assertEqual(0, self.lease_count())
 
     def test_outage_after_the_write_never_claims_that_nothing_was_sent(self):
         self.lose_response(then=lambda: self.cluster.crash("m1"))

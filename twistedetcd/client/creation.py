@@ -3,17 +3,48 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
 from twistedetcd.client.lease import LEASE_GRANT_RPC_PATH, discard_lease
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.errors import EtcdError, UnsentError
+from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
+from twistedetcd.util.waiters import OneShotSignal
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
+
+ResultT = TypeVar("ResultT")
+
+
+class Revocations:
+    """The revocations in flight that undo a client's creations.  They continue if their callers cancel."""
+
+    def __init__(self, channel: IChannel) -> None:
+        self._channel = channel
+        self._key_by_ended_signal: dict[OneShotSignal, bytes] = {}
+
+    def start(self, key: bytes, lease_id: int) -> Deferred[None]:
+        """Revoke the lease with which a call has tried to create ``key``.  Cancelling only stops the wait."""
+        ended = OneShotSignal()
+        self._key_by_ended_signal[ended] = key
+
+        def on_end(result: ResultT) -> ResultT:
+            del self._key_by_ended_signal[ended]
+            ended.fire()
+            return result
+
+        discard_lease(self._channel, lease_id).addBoth(on_end)
+        return ended.wait()
+
+    async def wait(self, key: bytes) -> None:
+        """Wait for the revocations that may be about to delete ``key``."""
+        for ended, revoked_key in list(self._key_by_ended_signal.items()):
+            if revoked_key == key:
+                await ended.wait()
 
 
 async def create_expiring_key(client: EtcdClient, key: bytes, value: bytes, grant: LeaseGrantRequest) -> bool:
@@ -22,19 +53,22 @@ async def create_expiring_key(client: EtcdClient, key: bytes, value: bytes, gran
 
     Any other outcome revokes the lease.  That also rejects or undoes a write that is still in flight.
     """
+    revocations = client._creation_revocations
+    # Otherwise a repeated call would lose to the write of a cancelled call, which is then undone.
+    await revocations.wait(key)
     if (await client.range(key, count_only=True)).count:  # Most losers therefore write nothing.
         return False
     lease_id = (await client.call(LEASE_GRANT_RPC_PATH, grant)).ID
     try:
         is_created = await _create_or_find_out(client, key, value, lease_id)
     except CancelledError:
-        discard_lease(client.channel, lease_id)  # The caller waits no longer.
+        revocations.start(key, lease_id)  # The caller waits no longer.
         raise
     except EtcdError:
-        await discard_lease(client.channel, lease_id)
+        await revocations.start(key, lease_id)
         raise
     if not is_created:
-        await discard_lease(client.channel, lease_id)
+        await revocations.start(key, lease_id)
     return is_created
 
 
