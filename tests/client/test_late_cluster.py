@@ -1,6 +1,8 @@
 """Waits with a timeout that begin before the cluster is up."""
 
-from twisted.internet.defer import CancelledError
+from unittest.mock import Mock
+
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
@@ -97,3 +99,12 @@ class LateClusterTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual(
             [leadership.key], [one.key for one in self.result(self.client.range(*prefix("E"))).kvs]
         )
+
+    def test_elected_candidate_with_a_silent_watch_does_not_report_another_leader(self):
+        leadership = self.result(self.cluster.client().election("E").campaign("first"))
+        self.patch(self.client.channel, "open", lambda *_: Mock(ended=Deferred()))
+        waiting = self.client.election("E").campaign("second", timeout=1)
+        self.cluster.advance(0.5)
+        self.result(leadership.release())
+        error = self.assertRaises(errors.CallTimeoutError, self.result, waiting)
+        self.assertNotIsInstance(error, errors.WaitTimeoutError)

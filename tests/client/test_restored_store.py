@@ -70,6 +70,31 @@ class RestoreTests(SynchronousTestCase):
         self.result(catching_up)
         self.assertEqual({}, mirror.records)
 
+    def test_catch_up_does_not_trust_a_silent_watch_of_a_store_that_has_gone_back(self):
+        self.back_up()
+        self.patch(self.client.channel, "open", lambda *_: Mock(ended=Deferred()))
+        mirror = self.client.mirror("noise")
+        self.result(mirror.synced)
+        self.restore()
+        catching_up = mirror.catch_up()
+        self.cluster.advance(3)
+        self.assertNoResult(catching_up)
+
+    def test_catch_up_waits_for_the_watch_if_another_history_has_reached_the_same_revision(self):
+        self.back_up()
+        mirror = self.client.mirror("noise")
+        self.result(mirror.synced)
+        dial = self.patch(self.client.channel, "open", lambda *_: Mock(ended=fail(errors.NoLeaderError())))
+        self.restore()
+        while self.result(self.client.put("noise", "new")) < mirror.revision:
+            pass
+        catching_up = mirror.catch_up()
+        self.cluster.advance(1)
+        self.assertNoResult(catching_up)
+        dial.restore()
+        self.result(catching_up)
+        self.assertEqual(b"new", mirror.records["noise"].value)
+
     def refill_while_cut_off(self, *keys):
         """Restore the backup, and write past the old revision before the client reconnects."""
         self.cluster.advance(1)
