@@ -35,9 +35,10 @@ class StoppedTests(TestCase):
             etcd = EtcdService(parse(flags, {}, lambda path: b""), reactor)
             etcd.startService()
             yield deferLater(reactor, 0.05)  # type: ignore[arg-type]
-            self.assertFalse(etcd.ready.called)
+            ready = etcd.ready
+            self.assertNoResult(ready)
             yield etcd.stopService()
-            yield self.assertFailure(etcd.ready, StoppedError)
+            self.failureResultOf(ready, StoppedError)
             self.assertFalse(os.path.exists(directory))
             yield deferLater(reactor, 0)  # type: ignore[arg-type]
         for one in silent:

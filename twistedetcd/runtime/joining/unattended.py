@@ -16,7 +16,7 @@ from twistedetcd.interfaces import IPeerNetworkFactory
 from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.runtime.joining.auto.network import AutoNetwork
 from twistedetcd.runtime.joining.auto.opening import open_when_ready
-from twistedetcd.runtime.joining.auto.reopening import LastRun
+from twistedetcd.runtime.joining.auto.reopening import LastFailure
 from twistedetcd.runtime.joining.awaited_step import AwaitedStep
 from twistedetcd.runtime.joining.restore_environment import open_restore_environment
 from twistedetcd.runtime.joining.restoring.probes import WaitingProbes
@@ -58,8 +58,7 @@ async def open_unattended(
     reactor: Any,
     actions: AutomaticActions,
     steps: JoinSteps,
-    last_run: LastRun | None,
-    joined: JoinInfo | None,
+    last_failure: LastFailure | None,
 ) -> None:
     """
     Find the member its data or its place, and open it.
@@ -69,8 +68,7 @@ async def open_unattended(
         reactor: A reactor with monotonic timers.
         actions: Records what the member does by itself.
         steps: Lock the directory, and open the member.
-        last_run: How a self-managing member has just stopped in this process, if it has.
-        joined: What the application has passed for a single member.
+        last_failure: How a self-managing member has just stopped in this process, if it has.
 
     Raises:
         MemberRemovedError: An operator has removed this member.
@@ -82,7 +80,7 @@ async def open_unattended(
 
     async def open_member(place: JoinInfo | None) -> None:
         await probes.close()
-        await steps.open_member(place if config.initial_cluster_state == "auto" else joined)
+        await steps.open_member(place)
 
     def on_waiting(step: str) -> None:
         steps.on_waiting(step)
@@ -102,7 +100,7 @@ async def open_unattended(
         steps.lock_data_directory,
     )
     try:
-        await open_when_ready(config, environment, open_member, last_run)
+        await open_when_ready(config, environment, open_member, last_failure)
     except OSError as error:
         if is_system_error(error):
             raise MemberError(str(error)) from error

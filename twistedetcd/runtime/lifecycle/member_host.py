@@ -13,7 +13,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
 from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.runtime.assembly.member import MemberAssembly
-from twistedetcd.runtime.joining.auto.reopening import LastRun
+from twistedetcd.runtime.joining.auto.reopening import LastFailure
 from twistedetcd.runtime.joining.steps import JoinSteps
 from twistedetcd.runtime.lifecycle.resources import Resources
 from twistedetcd.util.log_events import log_event
@@ -46,12 +46,10 @@ class MemberHost(Protocol):
 
     Attributes:
         reactor: Schedules monotonic timers, from the first `prepare` on.
-        given_join_info: The member's identity in the cluster that it joins, if the application knows it.
         owns_process: False if an application embeds the member.
     """
 
     reactor: Any
-    given_join_info: JoinInfo | None
     owns_process: bool
 
     @property
@@ -75,14 +73,11 @@ class MemberHost(Protocol):
     def holds_directory(self) -> bool:
         """Return whether the path still leads to the directory that is locked."""
 
-    def must_join(self) -> bool:
-        """Return whether the member needs `join`, because it may have to wait for others before it opens."""
+    def can_open_at_once(self) -> bool:
+        """Return whether to `open` the member without `join`, which may have to wait for other members."""
 
-    async def join(self, steps: JoinSteps, last_run: LastRun | None) -> None:
+    async def join(self, steps: JoinSteps, last_failure: LastFailure | None) -> None:
         """Find the member its cluster or its data, and then call ``steps.open_member``."""
-
-    def check_ports(self) -> MemberError | None:
-        """Before a first start writes anything, return why a peer port is unusable, if one is."""
 
     def open(
         self, join_info: JoinInfo | None, resources: Resources, on_failure: Callable[[Failure], None]

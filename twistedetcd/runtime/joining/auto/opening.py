@@ -17,7 +17,7 @@ from twistedetcd.member_data.volume import DirectoryChangedError, DirectoryWatch
 from twistedetcd.member_data.wal_selection import select_configured_wal
 from twistedetcd.runtime.joining.auto.enrollment import Enrollment
 from twistedetcd.runtime.joining.auto.inspection import DirectoryInspection
-from twistedetcd.runtime.joining.auto.reopening import LastRun, is_proven_damage, record_damage
+from twistedetcd.runtime.joining.auto.reopening import LastFailure, is_proven_damage, record_damage
 from twistedetcd.runtime.joining.auto.replacement import Replacement
 from twistedetcd.runtime.joining.awaited_step import AwaitedStep
 from twistedetcd.runtime.joining.restoring.automatic import restore_single_member
@@ -34,7 +34,7 @@ async def open_when_ready(
     config: Config,
     environment: AutoEnvironment,
     open_member: Callable[[JoinInfo | None], Awaitable[None]],
-    last_run: LastRun | None = None,
+    last_failure: LastFailure | None = None,
 ) -> None:
     """
     Open a self-managing member, or a single one with ``--restore-if-empty``, once it has usable data.
@@ -43,7 +43,7 @@ async def open_when_ready(
         config: The member's configuration.
         environment: The machine.
         open_member: Opens the data directory, given the new member's place if it has no WAL.
-        last_run: How the member has just stopped in this process, if it may reopen after that.
+        last_failure: How the member has just stopped in this process, if it may reopen after that.
 
     Raises:
         ConfigError: ``--initial-cluster`` is invalid.
@@ -62,7 +62,7 @@ async def open_when_ready(
         return
     if is_auto and not wal.exists() and not files.exists(directory.identity_path):
         check_nearby_data(config, files)
-    error, status = last_run or (None, None)
+    error, status = last_failure or (None, None)
     history, waits = HistoryCheck(config, environment, directory), WaitLog(environment.clock)
     has_data = inspection.may_be_usable if is_auto else wal.exists
     while True:

@@ -16,7 +16,7 @@ from twistedetcd.util.logger import Logger
 _log = Logger()
 
 
-class LastRun(NamedTuple):
+class LastFailure(NamedTuple):
     """The error that stopped a running member, and its status at that moment."""
 
     error: BaseException
