@@ -106,6 +106,20 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
             self.etcd_server.client.put(key, "")
         wait_until(lambda: [one.version for one in mirror.records.values()] == [3], "the third version")
 
+    def test_mirror_loses_no_event_of_a_batch_between_loops_and_yields_none_after_cancel(self):
+        for key in "abcd":
+            self.etcd_server.client.put(f"batch/{key}", "")
+
+        async def main():
+            async with self.client.mirror("batch/", "batch0") as mirror:
+                keys = [(await anext(aiter(mirror))).kv.key for _ in range(2)]
+                async for event in mirror:
+                    keys.append(event.kv.key)
+                    mirror.cancel()
+            return keys
+
+        self.assertEqual([b"batch/a", b"batch/b", b"batch/c"], asyncio.run(main()))
+
     def test_lock_is_released_if_its_task_is_cancelled_just_after_acquiring(self):
         lock = self.client.lock("L")
 
