@@ -14,10 +14,10 @@ from functools import cache
 from inspect import get_annotations
 from typing import TYPE_CHECKING, TypeGuard, TypeVar
 
-from twisted.internet.interfaces import IListeningPort
-
 if TYPE_CHECKING:
     from typing import Protocol
+
+    from twisted.internet.interfaces import IListeningPort
 else:
     # A real protocol would deny the subclasses of a built-in plugin their own metaclass or order of bases.
     Protocol = object

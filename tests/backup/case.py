@@ -17,8 +17,8 @@ from tests.server.harness import Writer
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.names import parse_segment_names
 from twistedetcd.backup.targets import DirectoryTarget, load_keys
+from twistedetcd.cli.utl.kv_hash import compute_kv_hash
 from twistedetcd.cli.utl.main import run
-from twistedetcd.cli.utl.status import compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE

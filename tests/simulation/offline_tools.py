@@ -12,7 +12,7 @@ from twistedetcd.cli.utl.members import StagedDataDirectory, offline_wal_options
 from twistedetcd.config import parse
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import sync_directory_tree
-from twistedetcd.member_data.conversion.etcd_data import open_bbolt_file
+from twistedetcd.member_data.bbolt_file import open_bbolt_file
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.snap.install import install
 from twistedetcd.testing.simulation.journal import JournalBackend

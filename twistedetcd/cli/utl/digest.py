@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 from hashlib import sha256
 
-from twistedetcd.cli.utl.stores import SHA256_TRAILER_BYTES, open_store_read_only
 from twistedetcd.errors import MemberError
 
+SHA256_TRAILER_BYTES = 32
+"""The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
 _READ_CHUNK_BYTES = 1 << 20
 _SECTOR_BYTES = 512
 
@@ -32,6 +33,8 @@ def verify_sha256_trailer(path: str) -> None:
     """
     size = os.path.getsize(path)
     if not has_sha256_trailer(path):
+        from twistedetcd.cli.utl.stores import open_store_read_only  # It imports Twisted.
+
         with open_store_read_only(path):  # raises a more specific error for a corrupt file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()

@@ -22,12 +22,12 @@ from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend, LogOptions
+from twistedetcd.member_data.bbolt_file import open_bbolt_file
 from twistedetcd.member_data.conversion.etcd_data import (
     check_backend_durable,
     check_database_version,
     check_user_and_role_names,
     copy_bbolt_to_backend,
-    open_bbolt_file,
 )
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.member_data.new_cluster import NewWAL, write_wal

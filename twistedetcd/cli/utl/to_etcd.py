@@ -34,7 +34,8 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.member_data.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
+from twistedetcd.member_data.bbolt_file import open_bbolt_file
+from twistedetcd.member_data.conversion.etcd_data import checksum, verify_copy_checksum
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.member_data.store.cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.member_data.store.replacement import activate_staged_etcd_database

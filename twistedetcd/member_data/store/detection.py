@@ -20,7 +20,7 @@ from twistedetcd.files.store_directory import (
     StoreDirectory,
     StoreLocation,
 )
-from twistedetcd.snap.bbolt.pages import MAGIC as BBOLT_MAGIC
+from twistedetcd.member_data.bbolt_file import has_bbolt_magic
 
 ETCD_STORE_NAME = "etcd"
 """The value in the backend marker file meaning that ``db`` is Go etcd's and all other stores are obsolete."""
@@ -94,13 +94,8 @@ def database_is_lmdb(directory: StoreDirectory) -> bool:
         return False
     with suppress(FileNotFoundError), open(directory.backend_marker_path, "rb") as marker:
         # Where the marker names ``db``, only a complete bbolt file ever replaces it.
-        return marker.read().strip() == b"lmdb" and not _has_bbolt_magic(directory.database)
+        return marker.read().strip() == b"lmdb" and not has_bbolt_magic(directory.database)
     return False
-
-
-def _has_bbolt_magic(path: str) -> bool:
-    with open(path, "rb") as file:
-        return file.read(20)[16:] == BBOLT_MAGIC.to_bytes(4, "little")
 
 
 def has_etcd_database(directory: StoreDirectory) -> bool:
