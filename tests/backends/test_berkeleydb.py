@@ -110,6 +110,22 @@ class BerkeleyDBConformanceTests(test_built_in.BerkeleyDBTests):
 
 
 @extended
+class LayoutTests(SynchronousTestCase):
+    def test_value_is_one_record_up_to_the_size_at_which_its_first_fragment_begins(self):
+        if berkeleydb.db is None:
+            raise SkipTest("needs berkeleydb")
+        os.mkdir(directory := self.mktemp())
+        backend = BerkeleyDBBackend(directory)
+        self.addCleanup(backend.close)
+        head_bytes = 959
+        for length in range(2 * head_bytes):
+            value = b"v" * length
+            parts = [data for _, _, data in backend.record_file._split_into_fragments(b"k", value)]
+            fragments = [value[head_bytes:]] if length > head_bytes else []
+            self.assertEqual([value[:head_bytes] + bytes([len(fragments)]), *fragments], parts)
+
+
+@extended
 class LegacyLayoutTests(BerkeleyDBConformanceTests):
     """A file with one unnamed tree, as earlier releases created it."""
 

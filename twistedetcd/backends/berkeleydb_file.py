@@ -16,9 +16,9 @@ A file in the legacy layout has one unnamed B-tree with whole values, and keeps 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import closing, suppress
 from enum import IntEnum
+from itertools import chain, islice
 from typing import Any
 
 with suppress(ImportError):  # The backend's factory reports that the package is missing.
@@ -80,15 +80,18 @@ class RecordFile:
     def items(self, start: bytes, end: bytes, count_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
         """Return the records in [``start``, ``end``), stopping on reaching ``count_max`` or ``bytes_max``."""
         found = []
+        join = self._join_value_fragments
         with closing(self._record_tree.cursor()) as cursor:
-            record = cursor.set_range(start)
-            while record is not None and record[0] < end:
-                value = self._join_value_fragments(*record)
-                found.append((record[0], value))
-                bytes_max -= len(value)
-                if len(found) == count_max or bytes_max <= 0:
+            first = cursor.set_range(start)
+            records = () if first is None else chain((first,), iter(cursor.next, None))
+            for key, stored in islice(records, count_max):
+                if key >= end:
                     break
-                record = cursor.next()
+                value = join(key, stored)
+                found.append((key, value))
+                bytes_max -= len(value)
+                if bytes_max <= 0:
+                    break
         return found
 
     def key_before(self, end: bytes) -> bytes | None:
@@ -102,6 +105,8 @@ class RecordFile:
         if self._fragment_tree is None:  # the legacy layout
             return stored
         value, fragment_count = stored[:-1], stored[-1]
+        if not fragment_count:
+            return value
         for number in range(fragment_count):
             fragment = self._fragment_tree.get(key + bytes((number,)))
             if fragment is None:
@@ -109,11 +114,12 @@ class RecordFile:
             value += fragment
         return value
 
-    def _split_into_fragments(self, key: bytes, value: bytes) -> Iterator[tuple[Any, bytes, bytes]]:
-        """Split a record into its head and any value fragments; yield ``(B-tree, key, data)`` for each."""
+    def _split_into_fragments(self, key: bytes, value: bytes) -> list[tuple[Any, bytes, bytes]]:
+        """Split a record into its head and any value fragments; return ``(B-tree, key, data)`` for each."""
         if self._fragment_tree is None:  # the legacy layout
-            yield self._record_tree, key, value
-            return
+            return [(self._record_tree, key, value)]
+        if len(value) < _VALUE_FRAGMENT_BYTES:  # It fits into the leaf page.
+            return [(self._record_tree, key, value + b"\0")]
         # Choose the length of the head, which is stored with one more byte: the number of fragments.
         full_pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
         if rest > _FRAGMENTS_PER_VALUE_MAX * _VALUE_FRAGMENT_BYTES:
@@ -123,9 +129,11 @@ class RecordFile:
         else:
             head = _VALUE_FRAGMENT_BYTES - 1  # The head stays in the leaf page.
         offsets = range(head, len(value), _VALUE_FRAGMENT_BYTES)
-        yield self._record_tree, key, value[:head] + bytes((len(offsets),))
+        parts = [(self._record_tree, key, value[:head] + bytes((len(offsets),)))]
         for number, offset in enumerate(offsets):
-            yield self._fragment_tree, key + bytes((number,)), value[offset : offset + _VALUE_FRAGMENT_BYTES]
+            fragment = value[offset : offset + _VALUE_FRAGMENT_BYTES]
+            parts.append((self._fragment_tree, key + bytes((number,)), fragment))
+        return parts
 
     def put(self, transaction: Any, key: bytes, value: bytes) -> None:
         """Add a record whose key does not exist."""
