@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
 from statistics import geometric_mean
 
 from benchmarks.harness.programs import OURS
@@ -61,9 +62,17 @@ def _comparison_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
 
 
 def variant_table(heading: str, rows: Sequence[Result]) -> str:
-    """Return a table with a line for each variant, such as a backend, and a column for each row."""
-    lines = ([name, *(number(row.median(name)) for row in rows)] for name in rows[0].samples)
-    return table([heading, *(f"{row.title}, {row.unit}" for row in rows)], lines)
+    """
+    Return a table with a line for each variant, such as a backend, and a column for each row.
+
+    Rows that compare other variants get a table of their own.
+    """
+    tables = []
+    for names, group in groupby(rows, key=lambda row: list(row.samples)):
+        columns = list(group)
+        lines = ([name, *(number(row.median(name)) for row in columns)] for name in names)
+        tables.append(table([heading, *(f"{row.title}, {row.unit}" for row in columns)], lines))
+    return "\n\n".join(tables)
 
 
 def notes(results: Results) -> Iterator[str]:

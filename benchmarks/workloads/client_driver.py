@@ -10,7 +10,6 @@ puts, 500 concurrent puts.
 
 from __future__ import annotations
 
-import gc
 import json
 import sys
 import threading
@@ -22,8 +21,6 @@ KEY, VALUE = b"bench/client", b"v" * 256
 CONCURRENCY_LEVELS = (1, 500)
 CALLS_PER_CHECK = 10
 """Number of calls between deadline checks."""
-GC_THRESHOLD = 100_000
-"""Garbage collection threshold, as in ``twistd etcd``; the calls create almost no cyclic garbage."""
 
 
 class CallCounter:
@@ -79,8 +76,6 @@ def ours(address: str, seconds: float, in_process: bool = False) -> None:
     from twistedetcd.client.client import EtcdClient
     from twistedetcd.config import parse
     from twistedetcd.service import EtcdService
-
-    gc.set_threshold(GC_THRESHOLD)
 
     async def main(reactor: Any) -> None:
         def gather_calls(calls: list[Coroutine[Any, Any, None]]) -> Any:
