@@ -11,7 +11,6 @@ from tests.backup.case import BackupCase, utl
 from tests.backup.keys import generate_key
 from tests.tiers import extended
 from twistedetcd.backup import service
-from twistedetcd.errors import MemberError
 from twistedetcd.testing.server import temporary_member
 
 NO_SNAPSHOT = "stopping without a first backup snapshot"
@@ -135,7 +134,7 @@ class StopTests(BackupCase):
 
     def test_failed_member_does_not_wait_for_a_snapshot(self):
         self.start_briefly()
-        self.disk_member.member.intake.close(MemberError("failed"))
+        self.disk_member.member.abort()
         self.successResultOf(Deferred.fromCoroutine(self.backups.wait_until_restorable()))
 
 
