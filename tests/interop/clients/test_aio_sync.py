@@ -177,6 +177,13 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         self.assertTrue(self.client.txn(unchanged, []).succeeded)
         self.assertFalse(self.client.txn((Key(key).version == 0 for key in "a"), []).succeeded)
 
+    def test_mirror_yields_no_event_of_a_batch_after_its_client_is_closed(self):
+        self.client.txn([], [txn.put(f"closed/{key}", "") for key in "ab"])
+        events = iter(self.client.mirror(*prefix("closed/")))
+        events.next(30)
+        self.client.close()
+        self.assertRaises(errors.ClientClosedError, events.next, 30)
+
     def test_threads_that_share_a_lock_exclude_each_other(self):
         client, lock = self.client, self.client.lock("L")
         client.put("n", "0")
