@@ -184,6 +184,19 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         self.client.close()
         self.assertRaises(errors.ClientClosedError, events.next, 30)
 
+    def test_loop_that_begins_within_a_batch_holds_the_mirror_back_and_gets_every_change(self):
+        self.client.txn([], [txn.put(f"resumed/{key}", "") for key in "ab"])
+        mirror = self.client.mirror(*prefix("resumed/"))
+        iter(mirror).next(30)
+        events = iter(mirror)
+        self.assertEqual(b"resumed/b", events.next(30).kv.key)
+        for value in "12":
+            self.client.put("resumed/c", value)
+        replica = mirror._get_process_mirror_state().reactor_mirror._replica
+        wait_until(lambda: replica.is_held_back or len(mirror.records) > 2, "the first change")
+        self.assertEqual([b"resumed/a", b"resumed/b"], list(mirror.records))
+        self.assertEqual([b"1", b"2"], [events.next(30).kv.value for _ in range(2)])
+
     def test_threads_that_share_a_lock_exclude_each_other(self):
         client, lock = self.client, self.client.lock("L")
         client.put("n", "0")
