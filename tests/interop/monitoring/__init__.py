@@ -1,1 +1,1 @@
-"""Metrics, alerts, traces, warnings and the console."""
+"""Metrics, alerts, traces and warnings."""

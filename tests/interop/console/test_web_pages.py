@@ -6,7 +6,7 @@ from http.server import ThreadingHTTPServer
 
 from tests.certificates import Authority
 from tests.interop.clusters import Members
-from tests.interop.monitoring.test_console import BasicAuthProxy, BrowserCase
+from tests.interop.console.case import BasicAuthProxy, BrowserCase
 from tests.tiers import if_long
 from twistedetcd import sync
 

@@ -3,22 +3,15 @@
 import base64
 import json
 import os
-import shutil
 import subprocess
 import sys
 import threading
-import urllib.error
-import urllib.request
-from contextlib import ExitStack
 from datetime import datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from importlib.util import find_spec
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
-from twisted.trial.unittest import SkipTest, SynchronousTestCase
-
-from tests.backup.case import utl
 from tests.interop.clusters import Members
+from tests.interop.console.case import DESKTOP, PHONE, BasicAuthProxy, BrowserCase, SingleMemberCase, expect
 from tests.interop.servers import wait_until
 from tests.tiers import LONG, if_long
 from twistedetcd import __version__, sync
@@ -28,9 +21,6 @@ from twistedetcd.client.txn import delete, prefix, put
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 
 MARKUP = "<img src=x onerror=alert(1)>"
-WAIT_MS = 30_000
-DESKTOP = {"width": 1200, "height": 750}
-PHONE = {"width": 375, "height": 750}
 PLANNER_CASES = Path(__file__).resolve().parents[2] / "vectors" / "revert_plans.json"
 PLAN_IN_BROWSER = """async ({ target, now, leases, deleted_since, undo, options }) => {
   const { makePlan } = await import("./plan.js");
@@ -43,72 +33,6 @@ PLAN_IN_BROWSER = """async ({ target, now, leases, deleted_since, undo, options 
   return Object.fromEntries(Object.entries(plan).filter(([, writes]) => writes.length)
     .map(([name, writes]) => [name, writes.map(({ key }) => atob(key))]));
 }"""
-
-
-def expect(locator):
-    from playwright.sync_api import expect
-
-    expect.set_options(timeout=WAIT_MS)
-    return expect(locator)
-
-
-class BrowserCase(SynchronousTestCase):
-    """Set CONSOLE_SCREENSHOTS to a directory to save a picture of each state."""
-
-    browser_flags = ()
-
-    def setUp(self):
-        chromium = shutil.which("chromium") or shutil.which("chromium-browser")
-        if chromium is None or find_spec("playwright") is None:
-            raise (AssertionError if os.environ.get("CI") else SkipTest)("needs chromium and playwright")
-        from playwright.sync_api import sync_playwright
-
-        self.stack = stack = ExitStack()
-        self.addCleanup(stack.close)
-        self.url = f"http://{self.start_cluster()}/console/"
-        playwright = stack.enter_context(sync_playwright())
-        browser = playwright.chromium.launch(
-            executable_path=chromium, args=["--disable-gpu", "--disable-quic", *self.browser_flags]
-        )
-        stack.callback(browser.close)
-        self.page = browser.new_page(viewport=DESKTOP)
-        self.problems = []
-        self.page.on("pageerror", lambda error: self.problems.append(error))
-        self.page.on("console", self.logged)
-        self.dialog = self.page.get_by_role("dialog")
-        self.rows = self.page.locator("a.row .name")
-        self.value = self.page.locator("pre.value")
-
-    def logged(self, message):
-        if message.type == "error" and not message.text.startswith("Failed to load resource"):
-            self.problems.append(message.text)
-
-    def visit(self, route):
-        self.page.goto(f"{self.url}#/{route}")
-
-    def click(self, name, role="button"):
-        self.page.get_by_role(role, name=name).first.click()
-
-    def expect_text(self, text):
-        expect(self.page.locator("body")).to_contain_text(text)
-
-    def screenshot(self, name):
-        if directory := os.environ.get("CONSOLE_SCREENSHOTS"):
-            self.page.screenshot(path=Path(directory, f"{name}.png"))
-            self.page.set_viewport_size(PHONE)
-            self.page.screenshot(path=Path(directory, f"{name}-phone.png"))
-            self.page.set_viewport_size(DESKTOP)
-
-    def run_scenarios(self, *scenarios):
-        """Run scenarios that share one browser and cluster."""
-        for scenario in scenarios:
-            scenario()
-            self.assertEqual([], self.problems, scenario.__name__)
-
-    def log_in(self, user, password="secret"):
-        self.page.get_by_label("User").fill(user)
-        self.page.get_by_label("Password").fill(password)
-        self.page.keyboard.press("Enter")
 
 
 class WarningTests(BrowserCase):
@@ -431,46 +355,6 @@ class ConsoleTests(BrowserCase):
         self.members.kill(self.follower)
         self.expect_text("Disconnected")
         self.screenshot("disconnected")
-
-
-class SingleMemberCase(BrowserCase):
-    def start_cluster(self):
-        flags = ["--enable-console", "--bcrypt-cost=4", "--cors=https://ops.example"]
-        self.members = Members(self.mktemp(), ["m1"], flags=flags, tls=False)
-        self.stack.callback(self.members.clean_up)
-        self.members.start()
-        self.endpoint = self.members["m1"].endpoint
-        self.client = self.stack.enter_context(sync.connect(self.endpoint))
-        return self.endpoint
-
-    def enable_auth(self):
-        self.client.add_user("root", "secret")
-        self.client.add_role("root")
-        self.client.grant_role("root", "root")
-        self.client.enable_auth()
-        self.client = self.stack.enter_context(sync.connect(self.endpoint, user="root", password="secret"))
-
-    def raise_revision(self):
-        """Give the store the record with an empty key that every restore with a bump leaves."""
-        self.members.stop("m1")
-        utl("recover", self.members["m1"].data, "--bump-revision=1000000000", "--mark-compacted", "--yes")
-        self.members.start()
-        self.client = self.stack.enter_context(sync.connect(self.endpoint))
-
-    def values(self, under):
-        return {record.key: record.value for record in self.client.range(*prefix(under)).kvs}
-
-    def transact(self, *operations):
-        return self.client.txn([], list(operations)).header.revision
-
-    def close_with_escape(self, text):
-        """One Escape closes a dialog that has nothing to lose."""
-        expect(self.dialog).to_contain_text(text)
-        self.page.keyboard.press("Escape")
-        expect(self.dialog).to_have_count(0)
-
-    def history_row(self, revision):
-        return self.page.locator(".change", has=self.page.get_by_text(f"Revision {revision}", exact=True))
 
 
 class InteractionTests(SingleMemberCase):
@@ -906,39 +790,6 @@ class TimeFormatTests(SingleMemberCase):
             shown = page.evaluate(script, time.timestamp() * 1000)
             page.close()
             self.assertEqual(time, parse_revision_or_time(shown, "to"), shown)
-
-
-class BasicAuthProxy(BaseHTTPRequestHandler):
-    """Serves a member under any first path segment, behind Basic authentication, and records the tokens."""
-
-    def do_GET(self):
-        if self.headers["Authorization"] != "Basic " + base64.b64encode(b"ops:proxy").decode():
-            return self.respond(401, {"WWW-Authenticate": 'Basic realm="ops"'}, b"")
-        name, _, path = self.path[1:].partition("/")
-        self.server.tokens.add((name, self.headers["Grpc-Metadata-Token"]))
-        body = self.rfile.read(int(self.headers["Content-Length"] or 0)) or None
-        headers = {key: value for key, value in self.headers.items() if key != "Host"}
-        request = urllib.request.Request(f"http://{self.server.member}/{path}", body, headers)
-        try:
-            response = urllib.request.urlopen(request, timeout=30)
-        except urllib.error.HTTPError as error:
-            response = error
-        with response:
-            kept = {key: response.headers[key] for key in ("Content-Type", "WWW-Authenticate")}
-            return self.respond(response.status, kept, response.read())
-
-    do_POST = do_GET
-
-    def respond(self, status, headers, body):
-        self.send_response(status)
-        for key, value in headers.items():
-            if value is not None:
-                self.send_header(key, value)
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        """Keep the requests out of the test's output."""
 
 
 class ProxyTests(SingleMemberCase):

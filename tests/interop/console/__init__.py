@@ -1,0 +1,1 @@
+"""The web console, and other web pages, in Chromium."""
