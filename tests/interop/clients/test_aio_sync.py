@@ -197,6 +197,17 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         self.assertEqual([b"resumed/a", b"resumed/b"], list(mirror.records))
         self.assertEqual([b"1", b"2"], [events.next(30).kv.value for _ in range(2)])
 
+    def test_waiting_loop_gets_events_of_a_batch_that_another_loop_has_requested(self):
+        mirror = self.client.mirror(*prefix("shared/"))
+        mirror.wait_synced()
+        idle, waiting = iter(mirror), iter(mirror)
+        self.assertRaises(errors.CallTimeoutError, idle.next, 0)
+        with ThreadPoolExecutor(1) as pool:
+            event = pool.submit(waiting.next, 30)
+            wait_until(lambda: waiting._item_queue._pending_batch_read is not None, "the second loop")
+            self.client.txn([], [txn.put(f"shared/{key}", "") for key in "ab"])
+            self.assertEqual(b"shared/a", event.result().kv.key)
+
     def test_threads_that_share_a_lock_exclude_each_other(self):
         client, lock = self.client, self.client.lock("L")
         client.put("n", "0")
