@@ -120,6 +120,15 @@ class LargeMirrorTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual([0, 0, 0, 3, 6, 9], self.run_slices(lambda: len(events)))
         self.assertEqual(10, self.successResultOf(count_when_synced))
 
+    def test_reader_of_whole_slices_gets_each_at_once(self):
+        """The blocking client's ``next(0)`` would take a pause for the end of the events."""
+        self.run_slices()
+        keys = []
+        while len(keys) < len(KEYS):
+            first = self.successResultOf(Deferred.fromCoroutine(anext(self.mirror)))
+            keys += [event.kv.key for event in (first, *self.mirror._replica.take_ready_events())]
+        self.assertEqual(KEYS, keys)
+
     def test_late_loop_pauses_also_among_unchanged_keys(self):
         self.run_slices()
         events = aiter(self.mirror)

@@ -57,7 +57,8 @@ class PendingEvents:
         return self._slice.popleft() if self._slice else None
 
     def take_slice(self) -> list[Event]:
-        """Take the rest of the current slice."""
+        """Take the rest of the current slice for another thread, whose next request replaces the pause."""
+        self._needs_pause = False
         events = list(self._slice)
         self._slice.clear()
         return events
