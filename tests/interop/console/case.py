@@ -16,6 +16,7 @@ from tests.backup.case import utl
 from tests.interop.clusters import Members
 from twistedetcd import sync
 from twistedetcd.client.txn import prefix
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 
 WAIT_MS = 30_000
 DESKTOP = {"width": 1200, "height": 750}
@@ -27,6 +28,12 @@ def expect(locator):
 
     expect.set_options(timeout=WAIT_MS)
     return expect(locator)
+
+
+def grant_lease(server, ttl_seconds, lease_id=0):
+    """Return the ID of a new lease that no client keeps alive."""
+    request = LeaseGrantRequest(TTL=ttl_seconds, ID=lease_id)
+    return server.call("/etcdserverpb.Lease/LeaseGrant", request).ID
 
 
 class BrowserCase(SynchronousTestCase):
