@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import captured_logs
 from tests.server.harness import MemberHarness
 from tests.tiers import extended
-from twistedetcd.pb.rpc_pb2 import CORRUPT
+from twistedetcd.pb.rpc_pb2 import CORRUPT, NOSPACE
 from twistedetcd.server.space.quota_warning import quota_warnings
 from twistedetcd.server.space.usage import QuotaUsage
 from twistedetcd.server.warning_list import (
@@ -115,6 +115,17 @@ class SamplerTests(SynchronousTestCase):
         self.clock.advance(SAMPLE_SECONDS)
         self.assertEqual((2, "second"), (len(self.jobs), self.sampler.latest))
 
+    def test_figure_is_replaced_while_its_measurement_hangs(self):
+        sampler = Sampler(self.clock, self.run_in_worker, lambda: "9 MB", overdue_result="unknown")
+        self.sampler.stop()
+        sampler.start()
+        self.clock.advance(SAMPLE_SECONDS)
+        self.assertEqual("9 MB", sampler.latest)
+        self.clock.advance(SAMPLE_SECONDS)
+        self.assertEqual("unknown", sampler.latest)
+        self.jobs[0].callback("8 MB")
+        self.assertEqual("8 MB", sampler.latest)
+
     def test_unexpected_error_is_logged_and_sampling_continues(self):
         self.clock.advance(SAMPLE_SECONDS)
         self.jobs[0].errback(ZeroDivisionError())
@@ -129,6 +140,12 @@ class AlarmAdviceTests(SynchronousTestCase):
         member.alarms.activate(CORRUPT, member.identity.id)
         [warning] = alarm_warnings(member.alarms)
         self.assertIn("Save the data of both sides before you replace a member", warning.message)
+
+    def test_nospace_alarm_names_each_step_that_frees_space(self):
+        member = MemberHarness().start().member
+        member.alarms.activate(NOSPACE, member.identity.id)
+        [warning] = alarm_warnings(member.alarms)
+        self.assertIn("Delete keys, compact and defragment", warning.message)
 
 
 class StaleVoterPolicyTests(SynchronousTestCase):

@@ -85,6 +85,33 @@ class FaultToleranceTests(WarningScenario):
         self.assert_all_clear()
         self.assertEqual(0, self.metric(other, "twistedetcd_warnings", kind="fault_tolerance"))
 
+    def test_warning_counts_a_second_stopped_voter_at_its_next_poll(self):
+        survivor = self.leader
+        first, second = self.followers
+        self.crash_and_hold(first)
+        self.assert_appears("fault_tolerance", "Only 2 of 3 voters", survivor)
+        self.crash_and_hold(second)
+        self.run_for(10)
+        names = ", ".join(sorted([first.name, second.name]))
+        self.assertEqual(
+            f"Only 1 of 3 voters can be reached, so there is no quorum. Start or reconnect {names}.",
+            self.warnings_by_kind(survivor)["fault_tolerance"],
+        )
+        self.resume_members(first, second)
+        self.assert_all_clear()
+
+    def test_warning_of_too_few_voters_says_when_one_of_them_has_stopped(self):
+        self.run_for(6)
+        survivor = self.leader
+        removed, voter = self.followers
+        self.remove(removed)
+        self.synchronize_clock(self.join(self.add(learner=True)))
+        self.assert_appears("fault_tolerance", "Only 2 of 3 members can vote", self.leader)
+        self.crash_and_hold(voter)
+        self.run_for(10)
+        self.assert_appears("fault_tolerance", f"no quorum. Start or reconnect {voter.name}.", survivor)
+        self.resume_members(voter)
+
     def hold_appends(self, machine):
         is_append = is_message(MessageType.APP)
         return self.world.network.hold(lambda packet: packet.to == machine.member_id and is_append(packet))

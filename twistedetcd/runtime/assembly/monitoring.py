@@ -28,6 +28,7 @@ from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.server.warnings.space import (
     BACKEND_DISK,
     WAL_DISK,
+    FreeSpace,
     disk_warnings,
     measure_free_space,
     wal_disk_warnings,
@@ -61,7 +62,10 @@ class Monitoring:
         clustering.capabilities.on_capabilities_received.append(self.clock_drift.on_peer_reached)
         directories = {BACKEND_DISK: disk.backend_directory, WAL_DISK: disk.directory.wal}
         self.free_space = Sampler(
-            clock, host.run_in_worker, partial(measure_free_space, host.files, directories)
+            clock,
+            host.run_in_worker,
+            partial(measure_free_space, host.files, directories),
+            overdue_result=FreeSpace(directories, {}, "the file system does not respond"),
         )
         comparison = self._build_key_comparison()
         transfer = storage.snapshot_transfer

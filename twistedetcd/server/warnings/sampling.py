@@ -21,6 +21,10 @@ class Sampler(Generic[_Result]):
     """
     Calls ``measure`` once when it is built, and then at every interval in a thread.
 
+    Args:
+        overdue_result: Replaces the last result once a measurement has taken a whole interval.  A figure
+            needs one, or a mount that hangs would make the old figure look current.
+
     Attributes:
         latest: The last result.
     """
@@ -28,9 +32,14 @@ class Sampler(Generic[_Result]):
     _log = Logger()
 
     def __init__(
-        self, clock: IReactorTime, run_in_worker: RunInThread, measure: Callable[[], _Result]
+        self,
+        clock: IReactorTime,
+        run_in_worker: RunInThread,
+        measure: Callable[[], _Result],
+        overdue_result: _Result | None = None,
     ) -> None:
         self._run_in_worker, self._measure = run_in_worker, measure
+        self._overdue_result = overdue_result
         self._timer = Timer(clock)
         self._is_measuring = False
         self.latest = measure()
@@ -47,6 +56,8 @@ class Sampler(Generic[_Result]):
         if not self._is_measuring:  # A mount that hangs must not take all worker threads.
             self._is_measuring = True
             self._run_in_worker(self._measure).addBoth(self._on_measured)
+        elif self._overdue_result is not None:
+            self.latest = self._overdue_result
 
     def _on_measured(self, result: _Result | Failure) -> None:
         self._is_measuring = False
