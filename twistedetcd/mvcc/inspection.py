@@ -249,7 +249,8 @@ class _PrefixUsageTotals:
         while len(path) <= self._prefix_depth_max:
             child = _child_prefix_of_key(key, path[-1].prefix)
             if child is None:
-                if key != path[-1].prefix:
+                # A key that is named like a listed prefix counts in that row, so that no name has two rows.
+                if key != path[-1].prefix or len(path) == 1:
                     self._add_row_if_largest(key, int(live > 0), live, history)
                 break
             path.append(_PrefixUsageRow(child))
