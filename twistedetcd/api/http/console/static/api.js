@@ -4,8 +4,8 @@
 const BASE = new URL("..", location.origin + location.pathname);
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
 
-/** The latest Overview response, the members' warnings (null without the root role), and a callback for a rejected token. */
-export const state = { overview: null, warnings: [], onLoginNeeded() {} };
+/** The latest Overview response and its time, the members' warnings (null without the root role), and a callback for a rejected token. */
+export const state = { overview: null, overviewAt: 0, warnings: [], onLoginNeeded() {} };
 export const revision = () => Number(state.overview.header.revision);
 
 /** The login, stored by path: a proxy can serve several clusters from one origin. */
@@ -23,21 +23,67 @@ async function send(path, options) {
   }
 }
 
+// A browser opens six connections to a host.  Reads can wait long for a leader, and must leave one connection each
+// for the overview, the warnings and a write.
+const READS_MAX = 3;
+const NEVER_QUEUED = ["inspect/overview", "inspect/warnings", "kv/txn", "auth/authenticate"];
+const queuedReads = new Set();
+let runningReads = 0;
+
+async function sendInTurn(path, options) {
+  const { signal } = options;
+  if (runningReads >= READS_MAX && !signal?.aborted) {
+    await new Promise((resolve) => {
+      function leaveQueue() {
+        queuedReads.delete(leaveQueue);
+        signal?.removeEventListener("abort", leaveQueue);
+        resolve();
+      }
+      queuedReads.add(leaveQueue);
+      signal?.addEventListener("abort", leaveQueue);
+    });
+  }
+  runningReads += 1;
+  try {
+    return await send(path, options);
+  } finally {
+    runningReads -= 1;
+    const [next] = queuedReads;
+    if (runningReads < READS_MAX) next?.();
+  }
+}
+
+function parseJSON(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
+/** Return the reason in an error's body.  The member sends JSON with a message, or one line of plain text. */
+function describeFailure({ status, statusText }, body) {
+  if (/^[^<{\n]+$/.test(body.trim())) return body.trim();
+  return parseJSON(body)?.message ?? `A proxy responded with status ${`${status} ${statusText}`.trim()} instead of the member.`;
+}
+
 export async function call(path, request = {}, signal) {
   // Authorization and status 401 are left to a proxy's own login.
   const { token } = session.get(), headers = { "Grpc-Metadata-No-Challenge": "true", ...(token && { "Grpc-Metadata-Token": token }) };
-  const [response, body] = await send(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
-  if (response.ok) return JSON.parse(body);
-  const message = body.startsWith("{") ? JSON.parse(body).message : body || `HTTP status ${response.status}`;
+  const [response, body] = await (NEVER_QUEUED.includes(path) ? send : sendInTurn)(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
+  const result = response.ok && parseJSON(body);
+  if (result) return result;
+  const message = describeFailure(response, body);
   if (NEEDS_LOGIN.test(message) && token === session.get().token) state.onLoginNeeded();
   const reason = message.replace(/^etcdserver: (mvcc: )?(.)(.*)/, (_, __, first, rest) => `${first.toUpperCase()}${rest}.`);
   const { status } = response;
-  throw Object.assign(new Error(reason), { status, isTransient: status === 429 || status > 501 });
+  throw Object.assign(new Error(reason), { status, isTransient: response.ok || status === 429 || status > 501 });
 }
 
-/** Return this member's metrics as a Map from the name, with its labels, to the value. */
+/** Return this member's metrics as a Map from the name, with its labels, to the value.  It is empty if a proxy withholds them. */
 export async function metrics(signal) {
-  const [, text] = await send("metrics", { signal });
+  const [response, text] = await send("metrics", { signal });
+  if (!response.ok) return new Map();
   return new Map(Array.from(text.matchAll(/^(\w.*) (\S+)$/gm), ([, name, value]) => [name, Number(value)]));
 }
 

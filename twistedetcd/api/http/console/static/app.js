@@ -2,10 +2,10 @@
 
 import { call, revision, session, state } from "./api.js";
 import { clusterView } from "./cluster.js";
-import { count } from "./format.js";
+import { count, time } from "./format.js";
 import { keysView } from "./keys.js";
 import { leasesView } from "./leases.js";
-import { closeDialogs, currentRoute, dialog, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
+import { closeDialogs, currentRoute, dialog, empty, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
 import { usageView } from "./usage.js";
 import { clearWarnings, countWarnings, refreshWarnings } from "./warnings.js";
 
@@ -67,9 +67,10 @@ function showLogin(reason) {
   name.focus();
 }
 
-function showProblem(text) {
+function showProblem(text, isDisconnected = false) {
   if (find("#banner").textContent !== text) fill(find("#banner"), text && notice("warn", text));
   document.body.classList.toggle("degraded", Boolean(text));
+  document.body.classList.toggle("disconnected", isDisconnected);
 }
 
 function showConnectedMember() {
@@ -80,16 +81,30 @@ function showConnectedMember() {
   patch(find("#connection"), name, warningCount > 0 && ` · ${count(warningCount, "warning")}`, ` · revision ${revision()}`);
 }
 
+/** Say why there is no overview, and how old the one is that the page still shows. */
+function showFailedPoll(error) {
+  // With authentication, a member without a leader cannot even say that a login is needed.
+  const lacksLeader = error.message === "No leader.";
+  const age = current ? ` The figures below are from ${time(state.overviewAt)}.` : "";
+  showProblem(`${lacksLeader ? "This member has no leader." : `Disconnected. ${error.message}`}${age} Retrying…`, Boolean(current));
+  if (current) return;
+  patch(find("#view"), lacksLeader && h(".card", empty("Without a leader, this member cannot check a login",
+    "Start or reconnect a majority of the members. The console then continues by itself. "
+    + "To see which members run, use twistedetcdctl check cluster with all of their endpoints.")));
+}
+
 async function poll() {
   try {
     state.overview = await call("inspect/overview", {}, AbortSignal.timeout(5000));
   } catch (error) {
-    showProblem(needsLogin ? "" : `Disconnected. ${error.message} Retrying…`);
+    if (needsLogin) showProblem("");
+    else showFailedPoll(error);
     return;
   }
+  state.overviewAt = Date.now();
   const { leader } = state.overview;
   const { user } = session.get();
-  showProblem(leader ? "" : "This member has no leader. Keys are unavailable until a majority of members is reachable.");
+  showProblem(leader ? "" : "This member has no leader. Keys and leases are unavailable until a majority of members is reachable.");
   showConnectedMember();
   find("#logout").hidden = !user;
   patch(find("#logout"), user && `Log out ${user}`);

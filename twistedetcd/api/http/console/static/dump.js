@@ -1,7 +1,7 @@
 // Downloading a prefix in the format of `twistedetcdctl dump`.
 
 import { pages, rangeOf, state } from "./api.js";
-import { count, decodeUTF8, fromBase64, hexID, label } from "./format.js";
+import { count, decodeUTF8, escapeBytes, fromBase64, hexID, label } from "./format.js";
 import { button, dialog, fill, h, notice } from "./ui.js";
 
 const BYTES_MAX = 200e6;
@@ -24,6 +24,13 @@ function save(name, range, revision, parts, signal) {
   h("a", { href, download: name }).click();
 }
 
+/** Return the command that writes the keys of a dump. */
+function loadCommand(name, prefix) {
+  const escaped = escapeBytes(prefix, /[^ -&(-[\]-~]/g, "\\x"); // all but printable ASCII without ' and \
+  const word = escaped === prefix ? `'${prefix}'` : `$'${escaped}'`;
+  return h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}${word}`);
+}
+
 /** Offer the puts that a revert has yet to make, in key order, as a dump: making space may compact their history. */
 export function unwrittenKeysDownload(puts, revision, signal) {
   const first = atob(puts[0].key), last = atob(puts.at(-1).key), name = `unwritten-keys-${revision}-${Date.now()}.jsonl`;
@@ -33,7 +40,7 @@ export function unwrittenKeysDownload(puts, revision, signal) {
   return [
     h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), Number(revision), lines(), signal))),
     h("p", "To finish from that file, run this with your connection flags. It shows its plan first, and deletes nothing."),
-    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}'${prefix}'`),
+    loadCommand(name, prefix),
   ];
 }
 
@@ -48,14 +55,18 @@ async function download(prefix, wanted, onProgress, signal) {
   }
   const name = `${prefix.match(/\w+/g)?.join("-").slice(0, 60) ?? "keys"}-${revision}.jsonl`;
   save(name, range, revision, parts, signal);
-  return `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`;
+  return [
+    notice("good", `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`),
+    h("p", "To load that file, run this with your connection flags. It shows its plan first, and deletes nothing."),
+    loadCommand(name, prefix),
+  ];
 }
 
 export function dumpDialog(prefix, revision) {
   dialog(`Dump ${prefix ? `${label(prefix, 60)}*` : "all keys"}`, ({ close, signal }) => {
-    const status = h("", "Reading…");
+    const status = h(".stack", "Reading…");
     download(prefix, revision, (keys) => fill(status, `Read ${count(keys, "key")}…`), signal)
-      .then((text) => fill(status, notice("good", text)), (error) => fill(status, notice("bad", error.message)));
+      .then((outcome) => fill(status, outcome), (error) => fill(status, notice("bad", error.message)));
     return h(".stack", status, h(".actions", button("Close", close)));
   });
 }

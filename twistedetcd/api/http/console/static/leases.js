@@ -1,13 +1,26 @@
 // The leases view.
 
 import { call } from "./api.js";
-import { count, fromBase64, hexID, int, label, number } from "./format.js";
-import { bar, card, empty, fill, h, keyLink, link, live } from "./ui.js";
+import { count, fromBase64, fromText, hexID, int, label, number, toText } from "./format.js";
+import { bar, empty, fill, h, keyLink, link, live, region, scrollable, searchField } from "./ui.js";
 
 const PAGE = 20;
 const KEYS_MAX = 500, FIRST_KEYS = 2;
 const version = () => Math.floor(Date.now() / 3000);
-const remaining = (lease) => (lease.TTL === "-1" ? "Expired" : `${number(lease.TTL)} of ${number(lease.grantedTTL)} s left`);
+const denied = "This requires permission for all attached keys.";
+
+function remaining({ TTL, grantedTTL }) {
+  if (TTL === "-1") return "Expired";
+  // A new leader gives each lease more time than its TTL.
+  return int(TTL) > int(grantedTTL) ? `${number(TTL)} s left` : `${number(TTL)} of ${number(grantedTTL)} s left`;
+}
+
+/** Return whether the text is a part of an ID as etcdctl prints it, or the decimal ID of its JSON output. */
+function matches(id, search) {
+  const text = search.trim().toLowerCase().replace(/^(-?)0x/, "$1");
+  const padded = hexID(id).replace(/\w+/, (digits) => digits.padStart(16, "0"));
+  return id === text || padded.includes(text) || hexID(id).includes(text);
+}
 
 function details(lease) {
   if (lease.TTL === "-1") return empty("This lease has expired or was revoked");
@@ -34,22 +47,63 @@ async function summary(ID, signal) {
   }
 }
 
-export function leasesView(page, { id, start }, signal) {
+function leaseList({ start, search = "" }, selected, signal) {
   const first = int(start) || 0;
+  const href = (changes) => link("leases", { search, start, ...changes });
   async function load() {
-    const ids = ((await call("lease/leases", {}, signal)).leases ?? []).map((lease) => lease.ID).sort();
+    const { leases = [] } = await call("lease/leases", {}, signal);
+    const ids = leases.map((lease) => lease.ID).filter((id) => matches(id, search)).sort();
     const shown = ids.slice(first, first + PAGE).map((ID) => summary(ID, signal));
     return { total: ids.length, leases: await Promise.all(shown) };
   }
-  const render = ({ total, leases }) => (!total ? empty("No leases", "Keys with a time to live appear here.") : [
-    leases.map((lease) => h("a.row.lease", { href: link("leases", { id: lease.ID, start }), ariaCurrent: lease.ID === id },
-      h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys))),
-    h(".pager", h("span.muted.grow", count(total, "lease")),
-      first && h("a", { href: link("leases", { start: Math.max(0, first - PAGE) }) }, "Previous page"),
-      first + PAGE < total && h("a", { href: link("leases", { start: first + PAGE }) }, "Next page")),
-  ]);
-  const denied = "This requires permission for all attached keys.";
-  const loadOne = () => call("lease/timetolive", { ID: id, keys: true }, signal);
-  fill(page, h(".split", card("Leases", null, live(signal, { version, load, render, denied })),
-    h("section.card", id ? live(signal, { version, load: loadOne, render: details, denied }) : empty("Select a lease to see its keys"))));
+  function row(lease) {
+    const onclick = () => lease.ID === selected() && reveal(); // the URL stays the same, so no update follows
+    return h("a.row.lease", { href: href({ id: lease.ID }), leaseID: lease.ID, onclick, ariaCurrent: lease.ID === selected() },
+      h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys));
+  }
+  function render({ total, leases }) {
+    if (!total && search) return empty("No matching lease", "Search matches IDs. The lease may have expired.");
+    if (!total) return empty("No leases", "Keys with a time to live appear here.");
+    return [
+      leases.map(row),
+      h(".pager", h("span.muted.grow", count(total, "lease")),
+        first && h("a", { href: href({ start: Math.max(0, first - PAGE) }) }, "Previous page"),
+        first + PAGE < total && h("a", { href: href({ start: first + PAGE }) }, "Next page")),
+    ];
+  }
+  return live(signal, { version, load, render, denied });
+}
+
+function leaseCard(ID, signal) {
+  if (!ID) return h("section.card", empty("Select a lease to see its keys"));
+  const load = () => call("lease/timetolive", { ID, keys: true }, signal);
+  return h("section.card.opened", { tabIndex: -1, ariaLabel: "Details" }, live(signal, { version, load, render: details, denied }));
+}
+
+function reveal() {
+  const card = document.querySelector(".opened");
+  card.focus({ preventScroll: true });
+  card.scrollIntoView({ block: "nearest" });
+}
+
+export function leasesView(page, initial, signal) {
+  let parameters;
+  const list = Object.assign(region(".rows", signal), scrollable("Leases")), opened = region(".stack", signal);
+  const search = searchField("Search leases", "Search by ID",
+    (text) => location.replace(link("leases", { id: parameters.id, search: fromText(text) })), signal);
+
+  function update(changed) {
+    const previousID = parameters?.id;
+    parameters = changed;
+    const { id, start } = parameters;
+    if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
+    list.show([start, parameters.search], (scope) => leaseList(parameters, () => parameters.id, scope));
+    for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = row.leaseID === id;
+    opened.show([id], (scope) => leaseCard(id, scope));
+    if (id && id !== previousID) reveal();
+  }
+
+  fill(page, h(".split", h("section.card", h(".head", search), list), opened));
+  update(initial);
+  return update;
 }

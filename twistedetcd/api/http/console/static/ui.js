@@ -1,6 +1,7 @@
 // Shared components.  Strings only ever become text nodes.
 
-import { escapeBytes, label } from "./format.js";
+import { state } from "./api.js";
+import { escapeBytes, label, time } from "./format.js";
 import { patchChildren } from "./patch.js";
 
 const nodes = (children) => children.flat(Infinity).filter(Boolean);
@@ -70,23 +71,54 @@ export function breadcrumbs(prefix, hrefOf) {
     parts.map((part, index) => h("a.mono", { href: hrefOf(parts.slice(0, index + 1).join("")) }, label(part, 40))));
 }
 
+/** Return an element whose show(identity, build) rebuilds it only if the identity has changed. */
+export function region(selector, signal) {
+  let shown, scope;
+  signal.addEventListener("abort", () => scope?.abort());
+  return h(selector, {
+    show(identity, build) {
+      if (JSON.stringify(identity) === shown) return;
+      shown = JSON.stringify(identity);
+      scope?.abort();
+      scope = new AbortController();
+      fill(this, build(scope.signal));
+    },
+  });
+}
+
+/** Create a search field that calls onSearch(text) once the typing pauses. */
+export function searchField(ariaLabel, hint, onSearch, signal) {
+  let typing;
+  function oninput({ target }) {
+    clearTimeout(typing);
+    typing = setTimeout(() => signal.aborted || onSearch(target.value), 250);
+  }
+  return h("input", { type: "search", ariaLabel, placeholder: `${hint}  ( / )`, oninput });
+}
+
+const PAUSE_MS_MAX = 5000, OLD_MS = 5000;
+
 /**
  * Return an element that shows render(await load()), and reloads whenever version() changes or on reload().
  *
  * redraw() renders the same data again.  After a load it pauses for `backoff` times as long as that took, so an
- * open tab costs the member little.
+ * open tab costs the member little.  The pause has a limit, because a slow load may only have waited for a leader.
+ *
+ * Content that follows a version() says how old it is once it has not been current for a while.  It was current when
+ * it arrived, or at its `asOf` time, and stays so while a member with a leader reports that version() is the same.
  */
-export function live(signal, { load, render, version = () => 0, backoff = 10, denied }) {
+export function live(signal, { load, render, version, backoff = 10, denied }) {
   const element = h(".live", h(".empty", "Loading…"));
-  let loaded, shown, content, due = 0, reloads = 0;
+  let loaded, shown, content, due = 0, reloads = 0, isLoading = false, currentAt = null, ageNote = "";
   const isHeldBack = () => element.classList.contains("held");
-  const draw = () => element.classList.toggle("held", !patch(element, content()));
+  const draw = () => element.classList.toggle("held", !patch(element, ageNote && h(".age.warn", ageNote), content()));
   element.redraw = () => {
     getSelection().removeAllRanges();
     draw();
   };
   element.reload = () => {
     [loaded, due, reloads] = [undefined, 0, reloads + 1];
+    [currentAt, ageNote] = [null, ""];
     [shown, content] = [null, () => h(".empty", "Loading…")];
     element.redraw();
   };
@@ -98,28 +130,44 @@ export function live(signal, { load, render, version = () => 0, backoff = 10, de
   }
 
   async function refresh() {
-    loaded = version();
+    loaded = version?.() ?? 0;
     const began = performance.now(), reloadsBefore = reloads;
     try {
       const data = await load();
       if (reloads !== reloadsBefore) return;
       show(JSON.stringify({ ...data, header: null }), () => render(data));
-      due = performance.now() + backoff * (performance.now() - began - 200);
+      currentAt = version && (data.asOf ?? Date.now());
+      due = performance.now() + Math.min(PAUSE_MS_MAX, backoff * (performance.now() - began - 200));
     } catch (error) {
       if (reloads !== reloadsBefore) return;
       show(error.message, () => (error.status === 403 ? empty("Permission denied", denied ?? error.message) : notice("bad", error.message)));
+      currentAt = null;
       if (error.isTransient) loaded = undefined;
       due = performance.now() + (error.status === 403 ? 10000 : 1000);
     }
   }
 
+  function showAge() {
+    const note = currentAt && Date.now() - currentAt > OLD_MS ? `Not updated since ${time(currentAt)}` : "";
+    if (note === ageNote) return;
+    ageNote = note;
+    draw();
+  }
+
+  function tick() {
+    if (document.hidden) return;
+    const hasChanged = loaded !== (version?.() ?? 0);
+    if (currentAt && !hasChanged && !isLoading && state.overview.leader) currentAt = Math.max(currentAt, state.overviewAt);
+    showAge();
+    if (!hasChanged || isLoading || performance.now() < due) return;
+    isLoading = true;
+    refresh().finally(() => (isLoading = false));
+  }
+
   document.addEventListener("selectionchange", () => isHeldBack() && draw(), { signal });
-  (async () => {
-    while (!signal.aborted) {
-      if (loaded !== version() && performance.now() >= due && !document.hidden) await refresh();
-      await sleep(100);
-    }
-  })();
+  const timer = setInterval(tick, 100);
+  signal.addEventListener("abort", () => clearInterval(timer));
+  tick();
   return element;
 }
 

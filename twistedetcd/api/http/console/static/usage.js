@@ -1,7 +1,7 @@
 // The usage view: space by prefix, and load by client.
 
 import { call } from "./api.js";
-import { count, fromBase64, int, label, number, size } from "./format.js";
+import { count, fromBase64, int, label, number, size, time } from "./format.js";
 import { bar, breadcrumbs, button, card, empty, fill, h, keyLink, link, live, notice, table } from "./ui.js";
 
 function space({ rows, total, omitted }) {
@@ -11,7 +11,7 @@ function space({ rows, total, omitted }) {
   const legend = h(".legend", h("span", "Live"), h("span", "History, which compaction frees"));
   return table(["Prefix", legend, "Keys", "Live", "History"], [
     ...rows.map((row) => {
-      const prefix = fromBase64(row.prefix), href = prefix.endsWith("/") ? link("usage", { prefix }) : keyLink(prefix);
+      const prefix = fromBase64(row.prefix), href = prefix.endsWith("/") && row.prefix !== total.prefix ? link("usage", { prefix }) : keyLink(prefix);
       const chart = bar(int(row.live_bytes) / largest, int(row.history_bytes) / largest);
       return [h("a.mono", { href }, label(prefix, 48)), chart, ...figures(row)];
     }),
@@ -30,8 +30,13 @@ const clients = ({ clients: rows = [], missing_members: missing }) => [
 ];
 
 export function usageView(page, { prefix = "" }, signal) {
-  const load = () => call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal);
-  const chart = live(signal, { load, render: space });
+  // A measurement reads every record under the prefix, so only Refresh repeats it.
+  async function load() {
+    const measuredAt = Date.now();
+    return { ...(await call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal)), measuredAt };
+  }
+  const render = (usage) => [h(".measured.muted", `Measured at ${time(usage.measuredAt)}`), space(usage)];
+  const chart = live(signal, { load, render });
   chart.classList.add("space");
   fill(page, h(".stack.usage",
     h(".toolbar", breadcrumbs(prefix, (path) => link("usage", { prefix: path }))),
