@@ -108,13 +108,25 @@ export async function* pages(request, signal) {
   }
 }
 
-/** Atomically replace each key's record `before` with `after`; either may be absent.  Return the revision, or 0 on a conflict. */
-export async function compareAndSwap(writes) {
-  const response = await call("kv/txn", {
+/**
+ * Atomically replace each key's record `before` with `after`; either may be absent.
+ *
+ * Return {revision, found}.  If a key has changed, nothing is written, and `found` is a Map of the current records.
+ * An error has `isOutcomeUnknown` unless the request was certainly refused.  `signal` ends the wait, not the write.
+ */
+export async function compareAndSwap(writes, signal) {
+  signal.throwIfAborted();
+  const { header, succeeded, responses } = await call("kv/txn", {
     compare: writes.map(({ key, before }) => ({ key, target: "MOD", mod_revision: before?.mod_revision ?? 0 })),
     success: writes.map(({ key, after }) =>
       after ? { request_put: { key, value: after.value, lease: after.lease } } : { request_delete_range: { key } }),
+    failure: writes.map(({ key }) => ({ request_range: { key } })),
+  }, signal).catch((cause) => {
+    // Status 499 is a cancelled call.  A proxy's status from 500 on can follow a request that it has passed on.
+    if (cause.status >= 400 && cause.status < 499) throw cause;
+    throw Object.assign(new Error((signal.aborted ? signal.reason : cause).message, { cause }), { isOutcomeUnknown: true });
   });
-  state.overview.header.revision = response.header.revision;
-  return response.succeeded ? Number(response.header.revision) : 0;
+  state.overview.header.revision = header.revision;
+  const records = responses.flatMap((response) => response.response_range?.kvs ?? []);
+  return { revision: Number(header.revision), found: succeeded ? null : new Map(records.map((record) => [record.key, record])) };
 }

@@ -4,27 +4,42 @@ import { count, fromBase64, toHex, toJSON, toText } from "./format.js";
 import { h, scrollable } from "./ui.js";
 
 const LINES_MAX = 200;
-const CELLS_MAX = 1e6;
+const EDITS_MAX = 1000;
+const MARKS = { span: " ", del: "−", ins: "+" };
+const tagged = (kind, lines) => lines.map((line) => [kind, line]);
 
-/** Return [kind, line] pairs from the longest common subsequence, or a full replacement if that is too costly. */
+/**
+ * Return [kind, line] pairs with the fewest edits, or a full replacement if more than EDITS_MAX are needed.
+ *
+ * This is Myers's algorithm, whose cost grows with the number of edits.  A path has consumed `i` old and `j` new
+ * lines.  Each round adds one edit, and keeps only the path that gets furthest for each difference of `i` and `j`.
+ */
 function edits(olds, news) {
-  const tagged = (kind, lines) => lines.map((line) => [kind, line]);
-  if (olds.length * news.length > CELLS_MAX) return [...tagged("del", olds), ...tagged("ins", news)];
-  const common = Array.from({ length: olds.length + 1 }, () => new Uint16Array(news.length + 1));
-  for (let i = olds.length - 1; i >= 0; i--) {
-    for (let j = news.length - 1; j >= 0; j--) {
-      common[i][j] = olds[i] === news[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
-    }
+  function extend(previous, kind, from, to) {
+    let run = 0;
+    while (from + run < olds.length && olds[from + run] === news[to + run]) run++;
+    return { previous, kind, run, i: from + run, j: to + run };
   }
-  const found = [];
-  let i = 0, j = 0;
-  while (i < olds.length && j < news.length) {
-    if (olds[i] === news[j]) {
-      found.push(["span", olds[i++]]);
-      j++;
-    } else found.push(common[i + 1][j] >= common[i][j + 1] ? ["del", olds[i++]] : ["ins", news[j++]]);
+  let paths = [extend(null, null, 0, 0)];
+  for (let total = 0; total <= EDITS_MAX; total++) {
+    const complete = paths.find(({ i, j }) => i === olds.length && j === news.length);
+    if (complete) return editsOf(complete, olds, news);
+    paths = Array.from({ length: paths.length + 1 }, (_, at) => {
+      const left = paths[at - 1], right = paths[at];
+      return !left || right?.i > left.i ? extend(right, "ins", right.i, right.j + 1) : extend(left, "del", left.i + 1, left.j);
+    });
   }
-  return [...found, ...tagged("del", olds.slice(i)), ...tagged("ins", news.slice(j))];
+  return [...tagged("del", olds), ...tagged("ins", news)];
+}
+
+function editsOf(path, olds, news) {
+  const parts = [];
+  for (let step = path; step; step = step.previous) {
+    const { previous, kind, run, i } = step;
+    parts.push(tagged("span", olds.slice(i - run, i)));
+    if (previous) parts.push([[kind, kind === "del" ? olds[previous.i] : news[previous.j]]]);
+  }
+  return parts.reverse().flat();
 }
 
 /** Render the changed lines with one line of context.  Either record may be absent. */
@@ -47,6 +62,7 @@ export function diff(before, after) {
   const all = edits(...[olds, news].map((lines) => lines.slice(Math.max(0, start - 1), lines.length - end + 1)));
   const isNear = (at) => all.slice(Math.max(0, at - 1), at + 2).some(([kind]) => kind !== "span");
   const shown = all.flatMap((edit, at) => (isNear(at) ? [edit] : isNear(at - 1) ? [["span", "…"]] : []));
+  const rest = shown.slice(LINES_MAX).map(([kind, line]) => `${MARKS[kind]} ${line}`);
   return h("pre.diff", scrollable("Changed lines"), shown.slice(0, LINES_MAX).map(([kind, line]) => h(kind, line)),
-    shown.length > LINES_MAX && h("span", `… ${count(shown.length - LINES_MAX, "more line")}`));
+    rest.length && h("details", h("summary", `Show ${count(rest.length, "more line")}`), rest.join("\n")));
 }

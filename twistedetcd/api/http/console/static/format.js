@@ -49,11 +49,14 @@ export function toJSON(data) {
   });
 }
 
-/** Format a key on one line, escaping binary and invisible characters. */
+// Control characters, and every space but a single one between other characters.
+const INVISIBLE = /\p{C}|(?! )\p{Z}|^ +| +$| {2,}/gu;
+
+/** Format a key, escaping binary and invisible characters.  A long key loses its middle, since keys often differ only at the end. */
 export function label(data, most = 300) {
-  const toHex = (bytes) => escapeBytes(bytes, /[^ -~]/g, "\\x");
-  const text = toText(data)?.replace(/\p{C}/gu, (char) => toHex(fromText(char))) ?? toHex(data);
-  return text.length > most ? `${text.slice(0, most)}…` : text;
+  const readable = toText(data) ?? escapeBytes(data, /[^ -~]/g, "\\x");
+  const text = readable.replace(INVISIBLE, (chars) => escapeBytes(fromText(chars), /./gs, "\\x"));
+  return text.length > most ? `${text.slice(0, most / 2)}…${text.slice(-most / 2)}` : text;
 }
 
 // The gateway sends 64-bit integers as strings, and omits zeros.

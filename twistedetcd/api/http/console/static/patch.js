@@ -2,6 +2,7 @@
 //
 // An element is reused only for the same thing: the same `identity` property, link target or button text.
 // Its onclick is replaced by the new element's, so a handler must not refer to the elements rendered with it.
+// While a selection holds any change back, all handlers stay, so that none acts on data that the user has not seen.
 
 function isSelected(node) {
   const selection = getSelection();
@@ -18,7 +19,7 @@ function childrenByIdentity(parent) {
   }));
 }
 
-function patchNode(node, model) {
+function patchNode(node, model, handlers) {
   if (node.nodeType === Node.TEXT_NODE) {
     if (node.data !== model.data && !isSelected(node)) node.data = model.data;
     return node.data === model.data;
@@ -30,12 +31,11 @@ function patchNode(node, model) {
     else if (name === "style") node.style.cssText = value; // the Content-Security-Policy forbids setting the attribute
     else if (value !== node.getAttribute(name)) node.setAttribute(name, value);
   }
-  node.onclick = model.onclick;
-  return patchChildren(node, model);
+  handlers.set(node, model.onclick);
+  return patchContent(node, model, handlers);
 }
 
-/** Give `parent` the content of `model`, except where that would change selected text.  Return whether it is complete. */
-export function patchChildren(parent, model) {
+function patchContent(parent, model, handlers) {
   const olds = childrenByIdentity(parent), news = childrenByIdentity(model);
   const obsolete = [...olds].filter(([identity]) => !news.has(identity)).map(([, node]) => node);
   if (obsolete.some(isSelected)) return false;
@@ -43,10 +43,17 @@ export function patchChildren(parent, model) {
   let isComplete = true, next = parent.firstChild;
   for (const [identity, fresh] of news) {
     const old = olds.get(identity);
-    if (old && !patchNode(old, fresh)) isComplete = false;
+    if (old && !patchNode(old, fresh, handlers)) isComplete = false;
     // Moving a node would drop its focus and selection, so the others move around it.
     if (old && (old === next || old.contains(document.activeElement) || isSelected(old))) next = old.nextSibling;
     else parent.insertBefore(old ?? fresh, next);
   }
+  return isComplete;
+}
+
+/** Give `parent` the content of `model`, except where that would change selected text.  Return whether it is complete. */
+export function patchChildren(parent, model) {
+  const handlers = new Map(), isComplete = patchContent(parent, model, handlers);
+  if (isComplete) for (const [node, onclick] of handlers) node.onclick = onclick;
   return isComplete;
 }

@@ -6,7 +6,11 @@ import { compareAndSwap } from "./api.js";
 
 const BATCH_WRITES_MAX = 128, BATCH_BYTES_MAX = 1e6;
 const CAUSED_BY_ONE_KEY = /too many operations|too large|larger than max|permission denied/i;
-export const sizeOf = (key, record) => 2 * key.length + (record?.value?.length ?? 0);
+const decodedLength = (base64 = "") => Math.floor((base64.replace(/=+$/, "").length * 3) / 4);
+export const sizeOf = (key, record) => 2 * decodedLength(key) + decodedLength(record?.value);
+
+/** Return whether two records have the same value and lease, or are both absent. */
+export const isSame = (one, other) => (one && other ? (one.value ?? "") === (other.value ?? "") && one.lease === other.lease : !one && !other);
 
 /**
  * Sort the keys that differ between `now` and `target`, both Maps of records by key, into lists of writes.
@@ -16,7 +20,7 @@ export const sizeOf = (key, record) => 2 * key.length + (record?.value?.length ?
  * `leases` is the Set of the target's leases that still exist.
  */
 export function makePlan(states, includeLeased) {
-  const { target, now, leases, keys, unchangedSince = Infinity, unchangedSinceByKey = new Map(), deletedSince = new Set() } = states;
+  const { target, now, leases, keys, unchangedSince, unchangedSinceByKey = new Map(), deletedSince = new Set() } = states;
   const plan = { deletes: [], puts: [], leased: [], conflicts: [], expired: [] };
   function listFor({ key, before, after }) {
     if (before?.lease && !includeLeased) return plan.leased;
@@ -27,8 +31,7 @@ export function makePlan(states, includeLeased) {
   }
   for (const key of Array.from(new Set(keys ?? [...target.keys(), ...now.keys()]), atob).sort().map(btoa)) {
     const before = now.get(key), after = target.get(key), write = { key, before, after };
-    const isSame = before && after ? before.value === after.value && before.lease === after.lease : before === after;
-    if (!isSame) listFor(write).push(write);
+    if (!isSame(before, after)) listFor(write).push(write);
   }
   return { ...plan, reattached: plan.puts.filter(({ after }) => after.lease) };
 }
@@ -50,25 +53,101 @@ export function inBatches({ deletes, puts }) {
 }
 
 /**
- * Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated in `result`.
+ * Makes the writes of a plan, and knows what became of each key.  After an error, replan() lets it continue.
  *
- * `result.written` gets each applied write with its `revision`, and `result.unconfirmed` the writes whose response was lost.
+ * The outcome of a key is one of:
+ *
+ *   deletes, puts               The write has not been made.
+ *   unconfirmed                 The write was sent and may have been applied, or may yet be.
+ *   written                     The write was applied, at its `revision` at the latest.
+ *   leased, conflicts, expired  The key is skipped, as in a plan.
+ *   failed                      The member refused the key, for its `reason`.
  */
-export async function writeBatch(batch, result) {
-  let skipped = result.conflicts, reason;
-  try {
-    const revision = await compareAndSwap(batch);
-    if (revision) {
-      result.written.push(...batch.map((write) => ({ ...write, revision })));
+export class Execution {
+  #writeByKey = new Map();
+  /** A revision shortly before the first write. */
+  startRevision;
+
+  constructor(plan) {
+    this.#adopt(plan);
+  }
+
+  /** Return the writes that have one of the outcomes, in key order. */
+  list(...outcomes) {
+    const writes = [...this.#writeByKey.values()].filter(({ outcome }) => outcomes.includes(outcome));
+    return writes.sort((one, other) => (atob(one.key) < atob(other.key) ? -1 : 1));
+  }
+
+  /** Count the unconfirmed writes as written if the records `now`, read by `revision`, show their effect. */
+  confirm(now, revision) {
+    for (const write of this.list("unconfirmed")) {
+      if (isSame(now.get(write.key), write.after)) this.#setWritten(write, now.get(write.key), revision);
+    }
+  }
+
+  /** Replace the plan with that of newly read states, and return the batches that are left to write. */
+  replan(states, includeLeased) {
+    this.startRevision ??= states.revision;
+    this.confirm(states.now, states.revision);
+    for (const { key } of this.list("deletes", "puts", "leased", "conflicts", "expired", "failed")) this.#writeByKey.delete(key);
+    const plan = makePlan(states, includeLeased);
+    this.#adopt(plan);
+    // A key that was written is not written again, even if another client has since put it back.
+    const pending = (writes) => writes.filter(({ key }) => this.#outcomeOf(key) !== "written");
+    return inBatches({ deletes: pending(plan.deletes), puts: pending(plan.puts) });
+  }
+
+  /** Write a batch atomically.  If keys in it have changed or are refused, write the others without them. */
+  async write(batch, signal) {
+    let response;
+    try {
+      response = await compareAndSwap(batch, signal);
+    } catch (error) {
+      if (error.isOutcomeUnknown) {
+        for (const write of batch) this.#set(write, "unconfirmed");
+        throw error;
+      }
+      const isExpired = /lease not found/.test(error.message);
+      if (!isExpired && error.status !== 413 && !CAUSED_BY_ONE_KEY.test(error.message)) throw error;
+      if (batch.length === 1) return isExpired ? this.#set(batch[0], "expired") : this.#set({ ...batch[0], reason: error.message }, "failed");
+      await this.write(batch.slice(0, batch.length >> 1), signal);
+      return this.write(batch.slice(batch.length >> 1), signal);
+    }
+    const { revision, found } = response;
+    if (!found) {
+      for (const write of batch) this.#set({ ...write, revision }, "written");
       return;
     }
-  } catch (error) {
-    if (error.isTransient) result.unconfirmed = batch;
-    if (/lease not found/.test(error.message)) skipped = result.expired;
-    else if (error.status === 413 || CAUSED_BY_ONE_KEY.test(error.message)) [skipped, reason] = [result.failed, error.message];
-    else throw error;
+    const isUnchanged = ({ key, before }) => found.get(key)?.mod_revision === before?.mod_revision;
+    const unchanged = batch.filter(isUnchanged);
+    for (const write of batch.filter((one) => !isUnchanged(one))) {
+      // A browser repeats a request by itself if a reused connection closes.  The first copy has then changed every key.
+      const mayBeOurs = !unchanged.length || this.#outcomeOf(write.key) === "unconfirmed";
+      if (mayBeOurs && isSame(found.get(write.key), write.after)) this.#setWritten(write, found.get(write.key), revision);
+      else this.#set(write, "conflicts");
+    }
+    if (unchanged.length) await this.write(unchanged, signal);
   }
-  if (batch.length === 1) return skipped.push({ ...batch[0], reason });
-  await writeBatch(batch.slice(0, batch.length >> 1), result);
-  await writeBatch(batch.slice(batch.length >> 1), result);
+
+  #adopt(plan) {
+    for (const outcome of ["deletes", "puts"]) {
+      for (const write of plan[outcome]) if (!this.#writeByKey.has(write.key)) this.#set(write, outcome);
+    }
+    for (const outcome of ["leased", "conflicts", "expired"]) {
+      for (const write of plan[outcome]) if (this.#outcomeOf(write.key) !== "written") this.#set(write, outcome);
+    }
+  }
+
+  #outcomeOf(key) {
+    return this.#writeByKey.get(key)?.outcome;
+  }
+
+  #set(write, outcome) {
+    this.#writeByKey.set(write.key, { ...write, outcome });
+  }
+
+  /** A deletion leaves no record, so the revision at which it was noticed stands in for its own. */
+  #setWritten(write, record, noticedAt) {
+    this.#set({ ...write, revision: Number(record?.mod_revision ?? noticedAt) }, "written");
+  }
 }

@@ -1,15 +1,17 @@
 // The dialogs that preview and run a revert, an undo or the deletion of a prefix.
 
-import { call, rangeOf } from "./api.js";
+import { call } from "./api.js";
 import { diff } from "./diff.js";
 import { unwrittenKeysDownload } from "./dump.js";
 import { count, fromBase64, hexID, label, number, time } from "./format.js";
-import { inBatches, makePlan, writeBatch } from "./plan.js";
-import { readDeletion, readRevert, readUndo, readUndoOfPlan } from "./states.js";
+import { Execution, inBatches, makePlan } from "./plan.js";
+import { readAgain, readRange, readUndo, readUndoOfPlan } from "./states.js";
 import { badge, bar, button, checkbox, dialog, empty, fill, form, h, notice, scrollable } from "./ui.js";
 
 const DIFFS_MAX = 50, NAMES_MAX = 5;
-const nameOf = ({ key, reason }) => label(fromBase64(key)) + (reason ? `: ${reason}` : "");
+/** How long Stop waits for the transaction in flight, whose outcome would otherwise be unknown. */
+const STOP_GRACE_MS = 1000;
+const nameOf = ({ key, reason }) => label(fromBase64(key), Infinity) + (reason ? `: ${reason}` : "");
 const nameLine = (write) => h(".mono.name", nameOf(write));
 const kindOf = ({ before, after }) => (!before ? badge("Restore", "good") : after ? badge("Change") : badge("Delete", "bad"));
 
@@ -58,50 +60,77 @@ async function describeTarget(revision, signal) {
   return `Target: revision ${revision}, ${time(Number(ms))}.`;
 }
 
-/** Preview the plan for the states that read(signal) returns.  When it is confirmed, call onConfirm() and run it. */
-function planDialog({ title, verb, done, revision, read, onConfirm }) {
-  dialog(title, ({ close, signal, keepOpenWhile }) => {
+/** Say what became of each key of an execution that `error` has stopped. */
+function stoppedReport(execution, error, { done, revision }, signal) {
+  const unconfirmed = execution.list("unconfirmed"), unwritten = execution.list("puts");
+  const endangered = execution.list("puts", "unconfirmed").filter(({ after }) => after);
+  const extent = `${unconfirmed.length ? "at least " : ""}${count(execution.list("written").length, "key")}`;
+  return [
+    notice("bad", `${error.message} Stopped after ${extent}. Finish checks the keys again, and writes only what is left.`),
+    keysNotice("warn", unconfirmed, `with an unknown outcome: may have been ${done.toLowerCase()}, or may still be.`),
+    keysNotice("warn", execution.list("deletes"), "not deleted."),
+    keysNotice("warn", unwritten, "not restored."),
+    endangered.length && notice("warn", "If you cannot finish now, download the keys before you close this dialog, because a compaction can destroy their history.",
+      unwrittenKeysDownload(endangered, revision, signal)),
+  ];
+}
+
+/**
+ * Preview the plan for the states that read(signal) returns, and run it when it is confirmed.
+ *
+ * `closeOutcome` is given for Undo all, and closes the dialog of the plan that is being undone.
+ */
+function planDialog({ title, verb, done, revision, read, closeOutcome }) {
+  dialog(title, ({ close, signal, keepOpenWhile, onEscape }) => {
     const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
-    function finish(content, action) {
-      fill(body, form(content, [h("button", "Close"), action], close));
-      body.querySelector("button").focus();
+    function finish(content, actions) {
+      const closeButton = h("button", "Close");
+      fill(body, form(content, [closeButton, actions], close));
+      closeButton.focus();
     }
 
-    async function execute(plan) {
-      onConfirm?.();
-      const result = { ...plan, written: [], unconfirmed: [], failed: [] }, batches = inBatches(plan), progress = h("");
-      const stopped = new AbortController(), stop = button("Stop", () => stopped.abort(new Error("You stopped it.")));
-      keepOpenWhile(() => true);
-      fill(body, h(".stack", progress, h(".actions", stop)));
-      let outcome, finished = 0;
+    /** Make the writes that are left, and return the error that stopped them, if any. */
+    async function run(execution, shown, includeLeased) {
+      const stopped = new AbortController(), abandoned = new AbortController(), progress = h("", h("p", "Checking for changes…"));
+      function stop() {
+        stopped.abort(new Error("You stopped it."));
+        setTimeout(() => abandoned.abort(stopped.signal.reason), STOP_GRACE_MS);
+        fill(progress, h("p", "Stopping…"));
+      }
+      onEscape(stop);
+      fill(body, h(".stack", progress, h(".actions", button("Stop", stop))));
       try {
+        const batches = execution.replan(await readAgain(shown, stopped.signal), includeLeased);
         for (const [at, batch] of batches.entries()) {
           stopped.signal.throwIfAborted();
           fill(progress, h("p", `Writing transaction ${at + 1} of ${batches.length}…`), bar(at / batches.length));
-          await writeBatch(batch, result);
-          finished += 1;
+          await execution.write(batch, abandoned.signal);
         }
-        const isClean = !skipped(result).some(Boolean);
-        keepOpenWhile(() => !isClean);
-        outcome = notice(isClean ? "good" : "warn", `${done} ${count(result.written.length, "key")}.`);
+        return null;
       } catch (error) {
-        // A transaction whose response was lost may have been applied.
-        const extent = `${error.isTransient ? "at least " : ""}${count(result.written.length, "key")}`;
-        const spared = new Set([...result.conflicts, ...result.expired].map(({ key }) => key));
-        const rest = batches.slice(finished).flat().filter(({ key }) => !spared.has(key)), puts = rest.filter(({ after }) => after);
-        outcome = [
-          notice("bad", `${error.message} Stopped after ${extent}${puts.length ? "" : "; run it again to resume"}.`),
-          puts.length && notice("warn",
-            `${count(puts.length, "key")} not restored. Download them before you close this dialog, because a compaction can destroy their history.`,
-            unwrittenKeysDownload(puts, revision, signal)),
-          keysNotice("warn", rest.filter(({ after }) => !after), "not deleted."),
-        ];
+        return stopped.signal.reason ?? error;
       }
-      // A rejected batch is halved, so even a single batch can become several revisions.
-      const first = result.written[0]?.revision, isSplit = first && (batches.length > 1 || result.written.at(-1).revision > first);
-      const undoHint = isSplit && h("p", "Undo in the history reverses only one transaction. ",
-        `To reverse all of them, use Undo all now, or revert to revision ${first - 1} later.`);
-      finish([outcome, skipped(result), undoHint], isSplit && button("Undo all…", () => undoAllDialog(title, result, close)));
+    }
+
+    async function execute(execution, shown, includeLeased) {
+      closeOutcome?.();
+      keepOpenWhile(() => true);
+      const error = await run(execution, shown, includeLeased), written = execution.list("written");
+      const others = skipped(Object.fromEntries(["leased", "conflicts", "expired", "failed"].map((name) => [name, execution.list(name)])));
+      const isClean = !error && !others.some(Boolean);
+      keepOpenWhile(() => !isClean);
+      const outcome = error ? stoppedReport(execution, error, { done, revision }, signal)
+        : notice(isClean ? "good" : "warn", `${done} ${count(written.length, "key")}.`);
+      // A refused batch is halved, so even a single batch can become several revisions.
+      const isSplit = written.some((write) => write.revision !== written[0].revision);
+      // Undoing an Undo all would destroy the keys that it has rescued.
+      const canUndo = !closeOutcome && (error ? execution.list("written", "unconfirmed").length > 0 : isSplit);
+      const undoHint = canUndo && h("p", "Undo in the history reverses only one transaction. ",
+        `To reverse all of them, use Undo all now, or revert to revision ${execution.startRevision} later.`);
+      finish([outcome, others, undoHint], [
+        canUndo && button("Undo all…", () => undoAllDialog(title, execution, close)),
+        error && button("Finish", () => execute(execution, shown, includeLeased), ".primary"),
+      ]);
     }
 
     function offer(states, target, includeLeased) {
@@ -116,7 +145,8 @@ function planDialog({ title, verb, done, revision, read, onConfirm }) {
       const partial = states.isPartial && notice("warn", "If this revision also changed keys that you may not read, they stay as they are.");
       const cancel = button(total ? "Cancel" : "Close", close);
       const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
-      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, toggle], [cancel, confirm], () => total && execute(plan)));
+      const submit = () => total && execute(new Execution(plan), states, includeLeased);
+      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, toggle], [cancel, confirm], submit));
       cancel.focus();
     }
 
@@ -129,7 +159,7 @@ function planDialog({ title, verb, done, revision, read, onConfirm }) {
 
 export const revertDialog = (key, isPrefix, revision) => planDialog({
   title: `Revert ${key ? label(key, 60) + (isPrefix ? "*" : "") : "all keys"} to revision ${revision}`,
-  verb: "Revert", done: "Reverted", revision, read: (signal) => readRevert(rangeOf(key, isPrefix), revision, signal),
+  verb: "Revert", done: "Reverted", revision, read: (signal) => readRange(key, isPrefix, revision, signal),
 });
 
 export const undoDialog = (revision) => planDialog({
@@ -137,11 +167,11 @@ export const undoDialog = (revision) => planDialog({
 });
 
 /** The dialog of the outcome stays open behind this one, so that its offer survives Cancel and a failed read. */
-const undoAllDialog = (title, result, closeOutcome) => planDialog({
-  title: `Undo “${title}”`, verb: "Revert", done: "Reverted", revision: result.written[0].revision - 1,
-  read: (signal) => readUndoOfPlan(result, signal), onConfirm: closeOutcome,
+const undoAllDialog = (title, execution, closeOutcome) => planDialog({
+  title: `Undo “${title}”`, verb: "Revert", done: "Reverted", revision: execution.startRevision,
+  read: (signal) => readUndoOfPlan(execution, signal), closeOutcome,
 });
 
 export const deletePrefixDialog = (prefix) => planDialog({
-  title: `Delete ${label(prefix, 60)}*`, verb: "Delete", done: "Deleted", read: (signal) => readDeletion(rangeOf(prefix, true), signal),
+  title: `Delete ${label(prefix, 60)}*`, verb: "Delete", done: "Deleted", read: (signal) => readRange(prefix, true, null, signal),
 });

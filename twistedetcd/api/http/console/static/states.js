@@ -1,4 +1,6 @@
 // Reads the states that makePlan() compares, for a revert, an undo or a deletion.
+//
+// States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read by `revision`.
 
 import { call, pages, rangeOf } from "./api.js";
 import { fromBase64, int } from "./format.js";
@@ -11,16 +13,17 @@ function checkSize(keys, bytes, command) {
   if (keys > KEYS_MAX || bytes > BYTES_MAX) throw new Error(`This is too large for the console. Use ${command}.`);
 }
 
-/** Return a Map of the records in a range. */
+/** Return a Map of the records in a range, and the revision at which they were read. */
 async function scan(request, command, signal) {
   const records = new Map();
-  let bytes = 0;
-  for await (const { kvs, remaining } of pages(request, signal)) {
-    for (const record of kvs) bytes += sizeOf(record.key, record);
-    checkSize(records.size + remaining, bytes, command);
-    for (const record of kvs) records.set(record.key, record);
+  let bytes = 0, revision;
+  for await (const page of pages(request, signal)) {
+    for (const record of page.kvs) bytes += sizeOf(record.key, record);
+    checkSize(records.size + page.remaining, bytes, command);
+    for (const record of page.kvs) records.set(record.key, record);
+    revision = Number(page.revision);
   }
-  return records;
+  return { records, revision };
 }
 
 /** Return the Set of the items for which test() resolves to true. */
@@ -37,20 +40,23 @@ function existingLeases(target, signal) {
   return select([...ids], async (ID) => (await call("lease/timetolive", { ID }, signal)).TTL !== "-1");
 }
 
-export async function readRevert(range, revision, signal) {
-  const [target, now] = await Promise.all([revision, 0].map((at) => scan({ ...range, revision: at }, "twistedetcdctl revert", signal)));
-  return { target, now, leases: await existingLeases(target, signal) };
+/** Read a key or a prefix for a revert to the revision `to`, or for its deletion if `to` is null. */
+export async function readRange(key, isPrefix, to, signal) {
+  const range = rangeOf(key, isPrefix), command = to === null ? "etcdctl del --prefix" : "twistedetcdctl revert";
+  const target = to === null ? new Map() : (await scan({ ...range, revision: to }, command, signal)).records;
+  const { records: now, revision } = await scan(range, command, signal);
+  return { target, now, leases: await existingLeases(target, signal), range, command, prefix: btoa(key), revision, unchangedSince: revision };
 }
 
-export const readDeletion = async (range, signal) => ({ target: new Map(), now: await scan(range, "etcdctl del --prefix", signal) });
-
-/** Return a Map of the records of some keys at a revision. */
+/** Return a Map of the records of some keys at a revision, and the store's revision at the last read. */
 async function readKeys(keys, revision, signal) {
   const records = new Map();
+  let latest;
   for (let at = 0, limit = 64, bytes = 0; at < keys.length; ) {
     const success = keys.slice(at, at + limit).map((key) => ({ request_range: { key, revision } }));
     try {
-      const { responses } = await call("kv/txn", { success }, signal);
+      const { header, responses } = await call("kv/txn", { success }, signal);
+      latest = Number(header.revision);
       for (const record of responses.flatMap((response) => response.response_range.kvs ?? [])) {
         records.set(record.key, record);
         bytes += sizeOf(record.key, record);
@@ -62,7 +68,7 @@ async function readKeys(keys, revision, signal) {
     }
     checkSize(0, bytes, "twistedetcdctl undo");
   }
-  return records;
+  return { records, revision: latest };
 }
 
 /** Find the keys that a revision put and deleted.  A watch would list them, but proxies often buffer its response. */
@@ -107,26 +113,43 @@ export async function readUndo(revision, signal) {
   checkSize(total, 0, "twistedetcdctl undo");
   const { put, deleted } = await changedKeys(change, rangeOf(fromBase64(change.kv?.key), total > 1), signal);
   const keys = [...put, ...deleted];
-  const [target, now] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
+  const [{ records: target }, { records: now, revision: current }] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
   const isMissing = (key) => !now.has(key);
   const deletedSince = new Set([...put.filter(isMissing), ...(await deletedAgain(deleted.filter(isMissing), change.kv?.key, revision, signal))]);
   const [leases, isComplete] = await Promise.all([existingLeases(target, signal), canReadAllKeys(signal)]);
-  return { target, now, leases, keys, unchangedSince: revision, deletedSince, isPartial: !isComplete };
+  return { target, now, leases, keys, prefix: change.kv?.key, revision: current, unchangedSince: revision, deletedSince, isPartial: !isComplete };
 }
 
 /**
- * Read the keys that a plan has written, given the result of writeBatch().
+ * Read the keys that an Execution has written, or may have.
  *
  * The target is the records that the plan replaced, so it needs no history and leaves other clients' writes alone.
  */
-export async function readUndoOfPlan({ written, unconfirmed }, signal) {
-  const writes = [...written, ...unconfirmed], keys = writes.map(({ key }) => key);
+export async function readUndoOfPlan(execution, signal) {
+  const keys = execution.list("written", "unconfirmed").map(({ key }) => key);
+  const { records: now, revision } = await readKeys(keys, 0, signal);
+  execution.confirm(now, revision);
+  const written = execution.list("written"), writes = execution.list("written", "unconfirmed");
   const target = new Map(writes.filter(({ before }) => before).map(({ key, before }) => [key, before]));
-  // An unconfirmed write has no revision, so any record but the one that it was to replace is a conflict.
-  const unchangedSinceByKey = new Map(writes.map(({ key, before, revision }) => [key, revision ?? int(before?.mod_revision)]));
-  const now = await readKeys(keys, 0, signal), missing = written.filter(({ key }) => !now.has(key));
-  const put = missing.filter(({ after }) => after).map(({ key }) => key);
-  const deleted = missing.filter(({ after }) => !after).map(({ key }) => key);
-  const deletedSince = new Set([...put, ...(await deletedAgain(deleted, "", written.at(-1).revision, signal))]);
-  return { target, now, leases: await existingLeases(target, signal), keys, unchangedSinceByKey, deletedSince };
+  // A write that is still unconfirmed has no revision, so any record but the one that it was to replace is a conflict.
+  const unchangedSinceByKey = new Map(writes.map((write) => [write.key, write.revision ?? int(write.before?.mod_revision)]));
+  const isMissing = ({ key }) => !now.has(key), last = Math.max(0, ...written.map((write) => write.revision));
+  const put = writes.filter((write) => write.after && isMissing(write)).map(({ key }) => key);
+  const deleted = written.filter((write) => !write.after && isMissing(write)).map(({ key }) => key);
+  const deletedSince = new Set([...put, ...(await deletedAgain(deleted, "", last, signal))]);
+  return { target, now, leases: await existingLeases(target, signal), keys, prefix: "", revision, unchangedSinceByKey, deletedSince };
+}
+
+/**
+ * Read the current records of the states that a preview showed.
+ *
+ * Their plan has no write that the preview lacked: each key that has changed since is a conflict, as with
+ * `revert --unchanged-since`.  The target is kept, so a compaction does no harm.
+ */
+export async function readAgain(shown, signal) {
+  const { records: now, revision } = await (shown.range ? scan(shown.range, shown.command, signal) : readKeys(shown.keys, 0, signal));
+  const missing = [...shown.target.keys()].filter((key) => !now.has(key));
+  const deleted = missing.filter((key) => shown.now.has(key));
+  const recreated = await deletedAgain(missing.filter((key) => !shown.now.has(key)), shown.prefix, shown.revision, signal);
+  return { ...shown, now, revision, deletedSince: new Set([...(shown.deletedSince ?? []), ...deleted, ...recreated]) };
 }

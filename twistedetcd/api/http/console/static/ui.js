@@ -198,9 +198,10 @@ export function closeDialogs() {
 }
 
 /**
- * Open a modal dialog with content({close, signal, keepOpenWhile}); the signal aborts when it closes.
+ * Open a modal dialog with content({close, signal, keepOpenWhile, onEscape}); the signal aborts when it closes.
  *
  * While the condition given to keepOpenWhile() holds, only close() closes it: not Escape, navigation or a login.
+ * Escape then calls the function given to onEscape().
  */
 export function dialog(title, content, style = "") {
   const closed = new AbortController();
@@ -212,13 +213,21 @@ export function dialog(title, content, style = "") {
   const element = h(`dialog${style}`, {
     ariaLabel: title, mustStay: () => false, discard: close,
     oncancel(event) {
-      if (element.mustStay()) event.preventDefault();
+      if (!element.mustStay()) return;
+      event.preventDefault();
+      element.escape?.();
     },
     // Browsers ignore preventDefault() for a second Escape in a row.
     onclose: () => (!closed.signal.aborted && element.mustStay() ? element.showModal() : close()),
   });
-  const keepOpenWhile = (condition) => (element.mustStay = condition);
-  fill(element, h("h2", title), content({ close, signal: closed.signal, keepOpenWhile }));
+  // The second click of a double click would hit whichever button the first one has brought under the pointer.
+  element.addEventListener("click", (event) => {
+    if (event.detail < 2 || !event.target.closest("button")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  }, { capture: true });
+  const keepOpenWhile = (condition) => (element.mustStay = condition), onEscape = (action) => (element.escape = action);
+  fill(element, h("h2", title), content({ close, signal: closed.signal, keepOpenWhile, onEscape }));
   document.body.append(element);
   element.showModal();
 }

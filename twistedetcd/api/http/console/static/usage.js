@@ -13,7 +13,7 @@ function space({ rows, total, omitted }) {
     ...rows.map((row) => {
       const prefix = fromBase64(row.prefix), href = prefix.endsWith("/") && row.prefix !== total.prefix ? link("usage", { prefix }) : keyLink(prefix);
       const chart = bar(int(row.live_bytes) / largest, int(row.history_bytes) / largest);
-      return [h("a.mono", { href }, label(prefix, 48)), chart, ...figures(row)];
+      return [h("a.mono.name", { href }, label(prefix)), chart, ...figures(row)];
     }),
     [h("strong", "Total"), omitted && h("span.muted", `Includes ${count(omitted, "smaller row")}`),
       ...figures(total).map((text) => h("strong", text))],

@@ -3,7 +3,8 @@
 import { call, compareAndSwap, revision } from "./api.js";
 import { diff } from "./diff.js";
 import { fromBase64, fromHex, fromText, hexID, label, size, toHex, toJSON, toText } from "./format.js";
-import { button, dialog, empty, field, fill, form, h, keyLink, link, live, notice, patch, scrollable } from "./ui.js";
+import { isSame } from "./plan.js";
+import { button, dialog, empty, field, fill, h, keyLink, link, live, notice, patch, scrollable } from "./ui.js";
 
 const FORMATS = { Text: (data) => toText(data) ?? label(data, Infinity), JSON: toJSON, Hex: toHex };
 const read = async (key, rev, signal) => (await call("kv/range", { key: btoa(key), revision: rev }, signal)).kvs?.[0];
@@ -32,12 +33,65 @@ function leaseWarning(original, current) {
   return `The key is no longer attached to lease ${hexID(original)}. Overwriting stores it without a lease, so it will never expire.`;
 }
 
+/**
+ * Open a dialog that writes one key, and closes once the key is as intended.
+ *
+ * prepare(record) returns the write that replaces a record.  explain(write, current, isUnconfirmed) returns the
+ * notices for a conflict.  The `submit` button only ever replaces the record `before`.  Overriding a conflict takes
+ * the button named `override`, which appears elsewhere and replaces only the record that is shown beside it.
+ */
+function writeDialog({ title, style, content, submit, override, busy, before, prepare, explain, hasDraft, onDone }) {
+  dialog(title, ({ close, keepOpenWhile, onEscape }) => {
+    let waiting = null, isUnconfirmed = false;
+    const status = h(""), stopWaiting = () => waiting?.abort(new Error("You stopped waiting."));
+    const cancel = button("Cancel", () => (waiting ? stopWaiting() : close())), actions = h(".actions", cancel, submit);
+    keepOpenWhile(() => waiting || hasDraft?.());
+    onEscape(stopWaiting);
+
+    async function attempt(write) {
+      const { found } = await compareAndSwap([write], waiting.signal), current = found?.get(write.key);
+      // After a lost response, the change that the comparison finds is the dialog's own.
+      if (!found || isSame(current, write.after)) {
+        close();
+        return onDone?.(write);
+      }
+      fill(status, explain(write, current, isUnconfirmed),
+        override && h("p", h("button.danger", { isOverride: true, shown: current }, override)));
+    }
+
+    async function onsubmit(event) {
+      event.preventDefault();
+      waiting = new AbortController();
+      submit.disabled = true;
+      fill(status, notice("plain", busy));
+      try {
+        await attempt(prepare(event.submitter?.isOverride ? event.submitter.shown : before));
+      } catch (error) {
+        isUnconfirmed ||= error.isOutcomeUnknown;
+        const advice = `The outcome is unknown: the change may have been applied, or may still be. Press ${submit.textContent} again to make sure.`;
+        fill(status, notice("bad", error.message), isUnconfirmed && notice("warn", advice));
+        if (isUnconfirmed) fill(cancel, "Close");
+      }
+      waiting = null;
+      submit.disabled = false;
+      actions.scrollIntoView({ block: "nearest" });
+    }
+    return h("form", { onsubmit }, content, status, actions);
+  }, style);
+}
+
+/** Say who has replaced the record that a dialog began with by the record `current`. */
+function describeChange(current, isUnconfirmed) {
+  if (!current) return "this key has been deleted";
+  return `${isUnconfirmed ? "your earlier attempt or " : ""}another client changed this key at revision ${current.mod_revision}`;
+}
+
 /** Edit the record `before` of a key.  Without one, create a key under the prefix `key`. */
 export function editDialog(key, before) {
-  const isNew = !before, originalLease = before?.lease, codec = codecFor(fromBase64(before?.value));
+  const isNew = !before, codec = codecFor(fromBase64(before?.value));
   const name = h("input.mono", { value: isNew ? toText(key) : label(key), required: true, disabled: !isNew });
   const value = h("textarea.mono", { value: codec.text, spellcheck: false, oninput: checkJSON });
-  const save = h("button.primary", "Save"), warning = h("");
+  const warning = h("");
   const draft = () => JSON.stringify([name.value, value.value]), initialDraft = draft();
   const wasJSON = /^\s*[{[]/.test(codec.text) && !jsonProblem(codec.text);
 
@@ -46,39 +100,46 @@ export function editDialog(key, before) {
     patch(warning, problem && notice("warn", `This is not valid JSON: ${problem}`));
   }
 
-  async function submit(close) {
-    const target = isNew ? fromText(name.value) : key;
-    const after = { value: btoa(codec.encode(value.value)), lease: before?.lease };
-    if (await compareAndSwap([{ key: btoa(target), before, after }])) {
-      close();
-      if (isNew) location.hash = keyLink(target);
-      return;
-    }
-    if (isNew) throw new Error("This key already exists.");
-    before = await read(key);
-    fill(save, "Overwrite");
-    const what = before ? `another client changed this key at revision ${before.mod_revision}` : "this key has been deleted";
-    const aboutLease = leaseWarning(originalLease, before);
-    const details = [diff(before, after), aboutLease && notice("warn", aboutLease)];
-    throw Object.assign(new Error(`Not saved: ${what}. Overwriting would make this change:`), { details });
+  function prepare(seen) {
+    const after = { value: btoa(codec.encode(value.value)), lease: seen?.lease };
+    return { key: btoa(isNew ? fromText(name.value) : key), before: seen, after };
+  }
+
+  function explain({ after }, current, isUnconfirmed) {
+    if (isNew) return notice("bad", `This key already exists${isUnconfirmed ? ", possibly from your earlier attempt" : ""}.`);
+    const aboutLease = leaseWarning(before.lease, current);
+    return [
+      notice("bad", `Not saved: ${describeChange(current, isUnconfirmed)}. Overwriting would make this change:`),
+      diff(current, after), aboutLease && notice("warn", aboutLease),
+    ];
   }
 
   checkJSON();
-  dialog(isNew ? "New key" : "Edit value", ({ close, keepOpenWhile }) => {
-    keepOpenWhile(() => draft() !== initialDraft);
-    return form([field("Key", name), field(codec.title, value), warning], [button("Cancel", close), save], () => submit(close));
-  }, ".editor");
+  writeDialog({
+    title: isNew ? "New key" : "Edit value", style: ".editor", content: [field("Key", name), field(codec.title, value), warning],
+    submit: h("button.primary", "Save"), override: !isNew && "Overwrite", busy: "Saving…", before, prepare, explain,
+    hasDraft: () => draft() !== initialDraft,
+    onDone(write) {
+      if (isNew) location.hash = keyLink(fromBase64(write.key));
+    },
+  });
 }
 
 function deleteDialog(before) {
-  const text = [
-    h("p.mono", label(fromBase64(before.key))), h("p.muted", "It can be restored until the next compaction."),
-    before.lease && notice("warn", `It is attached to lease ${hexID(before.lease)}, so a running client may rely on it.`),
-  ];
-  dialog("Delete key", ({ close }) => form(text, [button("Cancel", close), h("button.danger", "Delete")], async () => {
-    if (!(await compareAndSwap([{ key: before.key, before }]))) throw new Error("Not deleted: another client changed this key.");
-    close();
-  }));
+  const leaseNotice = ({ lease }) => lease && notice("warn", `It is attached to lease ${hexID(lease)}, so a running client may rely on it.`);
+  writeDialog({
+    title: "Delete key", submit: h("button.danger", "Delete"), override: "Delete anyway", busy: "Deleting…", before,
+    content: [
+      h("p.mono", label(fromBase64(before.key), Infinity)), diff(before),
+      h("p.muted", "It can be restored until the next compaction."), leaseNotice(before),
+    ],
+    prepare: (seen) => ({ key: before.key, before: seen }),
+    explain: (_, current, isUnconfirmed) => [
+      notice("bad", isUnconfirmed ? "Your earlier attempt may have been applied, but another" : "Not deleted: another",
+        ` client changed this key at revision ${current.mod_revision}:`),
+      diff(before, current), current.lease !== before.lease && leaseNotice(current),
+    ],
+  });
 }
 
 /** Return the card of a key.  Its reveal() gives it the focus, and scrolls it into view. */
