@@ -64,7 +64,7 @@ async function describeTarget(revision, signal) {
 function stoppedReport(execution, error, { done, revision }, signal) {
   const unconfirmed = execution.list("unconfirmed"), unwritten = execution.list("puts");
   const endangered = execution.list("puts", "unconfirmed").filter(({ after }) => after);
-  const extent = `${unconfirmed.length ? "at least " : ""}${count(execution.list("written").length, "key")}`;
+  const extent = count(execution.list("written").length, unconfirmed.length ? "confirmed key" : "key");
   return [
     notice("bad", `${error.message} Stopped after ${extent}. Finish checks the keys again, and writes only what is left.`),
     keysNotice("warn", unconfirmed, `with an unknown outcome: may have been ${done.toLowerCase()}, or may still be.`),
@@ -143,10 +143,11 @@ function planDialog({ title, verb, done, revision, read, closeOutcome }) {
         },
       });
       const partial = states.isPartial && notice("warn", "If this revision also changed keys that you may not read, they stay as they are.");
+      const late = keysNotice("warn", states.unconfirmed ?? [], "may still be written by the transaction that got no response.");
       const cancel = button(total ? "Cancel" : "Close", close);
       const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
       const submit = () => total && execute(new Execution(plan), states, includeLeased);
-      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, toggle], [cancel, confirm], submit));
+      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, late, toggle], [cancel, confirm], submit));
       cancel.focus();
     }
 

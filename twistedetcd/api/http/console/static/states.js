@@ -137,7 +137,8 @@ export async function readUndoOfPlan(execution, signal) {
   const put = writes.filter((write) => write.after && isMissing(write)).map(({ key }) => key);
   const deleted = written.filter((write) => !write.after && isMissing(write)).map(({ key }) => key);
   const deletedSince = new Set([...put, ...(await deletedAgain(deleted, "", last, signal))]);
-  return { target, now, leases: await existingLeases(target, signal), keys, prefix: "", revision, unchangedSinceByKey, deletedSince };
+  const leases = await existingLeases(target, signal), unconfirmed = execution.list("unconfirmed");
+  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, unconfirmed };
 }
 
 /**

@@ -63,6 +63,7 @@ function writeDialog({ title, style, content, submit, override, busy, before, pr
       event.preventDefault();
       waiting = new AbortController();
       submit.disabled = true;
+      fill(cancel, "Stop");
       fill(status, notice("plain", busy));
       try {
         await attempt(prepare(event.submitter?.isOverride ? event.submitter.shown : before));
@@ -70,10 +71,10 @@ function writeDialog({ title, style, content, submit, override, busy, before, pr
         isUnconfirmed ||= error.isOutcomeUnknown;
         const advice = `The outcome is unknown: the change may have been applied, or may still be. Press ${submit.textContent} again to make sure.`;
         fill(status, notice("bad", error.message), isUnconfirmed && notice("warn", advice));
-        if (isUnconfirmed) fill(cancel, "Close");
       }
       waiting = null;
       submit.disabled = false;
+      fill(cancel, isUnconfirmed ? "Close" : "Cancel");
       actions.scrollIntoView({ block: "nearest" });
     }
     return h("form", { onsubmit }, content, status, actions);
