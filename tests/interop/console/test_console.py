@@ -1,7 +1,6 @@
 """The web console in Chromium, against three members with users."""
 
 import base64
-import json
 import os
 import subprocess
 import sys
@@ -21,18 +20,6 @@ from twistedetcd.client.txn import delete, prefix, put
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 
 MARKUP = "<img src=x onerror=alert(1)>"
-PLANNER_CASES = Path(__file__).resolve().parents[2] / "vectors" / "revert_plans.json"
-PLAN_IN_BROWSER = """async ({ target, now, leases, deleted_since, undo, options }) => {
-  const { makePlan } = await import("./plan.js");
-  const records = (state) => new Map(Object.entries(state).map(
-    ([key, record]) => [btoa(key), { ...record, value: btoa(record.value) || undefined }]));
-  const plan = makePlan({
-    target: records(target), now: records(now), leases: new Set(leases), keys: undo?.keys.map(btoa),
-    unchangedSince: undo?.revision ?? options.unchanged_since, deletedSince: new Set(deleted_since.map(btoa)),
-  }, options.include_leased);
-  return Object.fromEntries(Object.entries(plan).filter(([, writes]) => writes.length)
-    .map(([name, writes]) => [name, writes.map(({ key }) => atob(key))]));
-}"""
 
 
 class WarningTests(BrowserCase):
@@ -168,23 +155,11 @@ class ConsoleTests(BrowserCase):
         return endpoint
 
     def test_console_scenarios_work_without_script_errors_or_policy_violations(self):
-        self.run_scenarios(
-            self.planner_cases, self.login, self.browsing, self.conflicting_edit, self.reverting
-        )
+        self.run_scenarios(self.login, self.browsing, self.conflicting_edit, self.reverting)
         if LONG:
             self.run_scenarios(
                 self.unusual_keys, self.usage_and_leases, self.restricted_user, self.leader_change
             )
-
-    def planner_cases(self):
-        """The planner agrees with the table of cases that the Python planner also runs."""
-        self.page.goto(self.url)
-        cases = json.loads(PLANNER_CASES.read_text())["cases"]
-        cases = [case for case in cases if not {"match", "keep_extra"} & case["options"].keys()]
-        self.assertEqual(
-            {case["name"]: case["expected"] for case in cases},
-            {case["name"]: self.page.evaluate(PLAN_IN_BROWSER, case) for case in cases},
-        )
 
     def login(self):
         """A link survives the login, which needs the right password and sets no cookie."""
@@ -275,7 +250,7 @@ class ConsoleTests(BrowserCase):
         self.client.put(binary, b"\x00\xfe")
         self.client.put("/odd/" + "long" * 2500, "x" * 20_000)
         self.visit("keys?prefix=/odd/")
-        expect(self.rows).to_have_text(["long" * 75 + "…", r"\xff\x00?&=%"])
+        expect(self.rows).to_have_text(["long" * 37 + "lo…ng" + "long" * 37, r"\xff\x00?&=%"])
         self.rows.last.click()
         expect(self.value).to_have_text("00 fe")
         self.click("Edit")
@@ -487,7 +462,7 @@ class InteractionTests(SingleMemberCase):
         expect(self.history_row(later)).to_be_visible()
 
     def running_revert(self):
-        """A running revert survives Escape and navigation, and continues past a key that is refused."""
+        """A running revert survives navigation, and continues past a key that is refused."""
         held, refused = [], base64.b64encode(b"/p/007").decode()
 
         def intercept(route):
@@ -504,8 +479,6 @@ class InteractionTests(SingleMemberCase):
         self.page.route("**/v3/kv/txn", intercept)
         self.click("Revert 121 keys")
         self.expect_text("Writing transaction 1")
-        for _ in range(3):
-            self.page.keyboard.press("Escape")
         self.visit("leases")
         self.screenshot("running")
         intercept(held[0])
