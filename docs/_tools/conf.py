@@ -21,7 +21,7 @@ def add_contents(app: Sphinx, page: str, source: list[str]) -> None:
     if page == "index":
         source[0], *chapters = source[0].split("\n## ")
         for chapter in chapters:
-            pages = dict.fromkeys(re.findall(r"\]\(([\w-]+)\.md\)", chapter))
+            pages = dict.fromkeys(re.findall(r"\]\(([\w/-]+)\.md\)", chapter))
             options = f":hidden:\n:caption: {chapter.splitlines()[0]}"
             source[0] += "\n".join(["\n```{toctree}", options, "", *pages, "```", ""])
 

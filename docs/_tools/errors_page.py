@@ -12,7 +12,8 @@ HEAD = """\
 
 [The Twisted client](client.md) raises the exception classes below; other clients receive the gRPC code and
 message. Messages that start with `etcdserver:` are identical to etcd's. For causes and recovery, see
-[Troubleshooting](troubleshooting.md). `make errors` generates this page from `twistedetcd/errors.py`.
+[Troubleshooting](monitoring.md#troubleshooting). `make errors` generates this page from
+`twistedetcd/errors.py`.
 
 | Class | gRPC code | Message | Meaning |
 | --- | --- | --- | --- |

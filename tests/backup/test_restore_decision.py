@@ -27,7 +27,7 @@ from twistedetcd.conventions.history import History
 
 HOUR_MS = 3_600_000
 CONFIG = parse(["--backup-to=/backups", "--restore-if-empty"], {}, open)
-MANUAL = Path(__file__).parents[2] / "docs" / "backup-rules.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "automatic-restore.md"
 
 
 def history(name, *ancestors, start=None, uploads=10, **facts):

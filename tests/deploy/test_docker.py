@@ -196,7 +196,7 @@ class DockerTests(DockerCase):
         self.etcdctl("put first etcd")
 
         self.use_bitnami_service("twistedetcd")
-        [(replace, _), (list_keys, _)] = steps_of("migration-details.md", "Replacing Bitnami's image")
+        [(replace, _), (list_keys, _)] = steps_of("migrating.md", "Replacing Bitnami's image")
         self.shell(replace)
         self.wait_for_member()
         self.assertEqual(["first"], self.shell(list_keys).split())
@@ -206,7 +206,7 @@ class DockerTests(DockerCase):
             tool = "docker compose exec etcd etcdctl"
             self.shell(f"{tool} downgrade enable 3.5")
             eventually(lambda: self.shell(f"{tool} check migration --to=3.5"), "the downgrade")
-        self.follow(*steps_of("migration-details.md", "Going back to Bitnami's image"))
+        self.follow(*steps_of("migrating.md", "Going back to Bitnami's image"))
         self.use_bitnami_service("bitnami-layout")
         self.shell("docker compose up --detach")
         self.wait_for_member()

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.manual import DOCS
 
 PACKAGE = DOCS.parent / "twistedetcd"
-PAGE = DOCS / "architecture.md"
+PAGE = DOCS / "internals" / "architecture.md"
 
 
 def exists(path):

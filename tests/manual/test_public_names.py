@@ -40,7 +40,7 @@ def shown_names(root):
     """Return the dotted names in the programs and the text of a source tree's documentation."""
     names = set()
     # The upgrade notes also name what is gone.
-    for page in {root / "README.md", *root.glob("docs/*.md")} - {root / "docs" / "upgrade-notes.md"}:
+    for page in {root / "README.md", *root.glob("docs/**/*.md")} - {root / "docs" / "upgrade-notes.md"}:
         names.update(re.findall(r"\btwistedetcd(?:\.\w+)+", page.read_text()))
         for program in programs(page.name, page.parent):
             names.update(imported_names(program))

@@ -1,5 +1,5 @@
 """
-Continuous backups and point-in-time restore.  ``docs/backup-format.md`` describes the files.
+Continuous backups and point-in-time restore.  ``docs/internals/backup-format.md`` describes the files.
 
 In a member, `service` passes database snapshots and the entries from `recorder` to `writer`, which stores
 them in one of the `targets` and applies `retention`.  `time_spans` records which times a quorum confirmed.

@@ -25,7 +25,7 @@ MEMBER_KEY = {"accessKey": "member", "secretKey": "secret-of-the-member"}
 
 def read_manual():
     """Return the policy and the lifecycle rules."""
-    text = (ROOT / "docs/backup.md").read_text() + (ROOT / "docs/backup-rules.md").read_text()
+    text = (ROOT / "docs/backup.md").read_text()
     return map(json.loads, re.findall(r"```json\n(.*?)```", text, re.S))
 
 

@@ -278,7 +278,7 @@ class BitnamiTests(ContainerCase):
         files = service.mounts[BITNAMI].glob("data/**/*")
         self.assertEqual({BITNAMI_USER}, {(one.stat().st_uid, one.stat().st_gid) for one in files})
 
-        for command, _ in steps_of("migration-details.md", "Going back to Bitnami's image")[1:]:
+        for command, _ in steps_of("migrating.md", "Going back to Bitnami's image")[1:]:
             self.execute(service, *self.entry_point, *shlex.split(command.partition("--rm etcd ")[2]))
         self.start_etcd(service)
         self.assertEqual("first\netcd\nsecond\ntwistedetcd\n", self.etcdctl(f"{login} get a z"))

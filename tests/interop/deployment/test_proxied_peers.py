@@ -1,4 +1,4 @@
-"""Members whose peer URLs lead through nginx, with the settings of docs/peer-protocols.md."""
+"""Members whose peer URLs lead through nginx, with the settings of docs/internals/peer-protocols.md."""
 
 import re
 import shlex
@@ -28,7 +28,9 @@ class ProxiedPeerTests(ClusterCase):
             self.mktemp(), *arguments, tls=False, proxied=lambda name, port: free_ports(1)[0], **options
         )
         self.addCleanup(members.clean_up)
-        [settings] = re.findall(r"# peer.conf\n(.*?)```", (DOCS / "peer-protocols.md").read_text(), re.DOTALL)
+        [settings] = re.findall(
+            r"# peer.conf\n(.*?)```", (DOCS / "internals" / "peer-protocols.md").read_text(), re.DOTALL
+        )
         home = Path(self.mktemp()).absolute()
         home.mkdir()
         (home / "nginx.conf").write_text(NGINX_CONF)

@@ -22,7 +22,7 @@ from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, script
 ROOT = DOCS.parent
 README = ROOT / "README.md"
 CONTRIBUTOR_PAGES = [ROOT / name for name in ("CONTRIBUTING.md", "RELEASING.md", "tests/README.md")]
-PAGES = sorted([README, *CONTRIBUTOR_PAGES, *DOCS.glob("*.md")])
+PAGES = sorted([README, *CONTRIBUTOR_PAGES, *DOCS.glob("*.md"), *DOCS.glob("internals/*.md")])
 MODULE = re.compile(r"python -m (twistedetcd\.[\w.]+)([^`\n]*)")
 SECONDS_MAX = 30.0
 
@@ -89,7 +89,8 @@ class CommandTests(SynchronousTestCase):
     def test_index_lists_each_other_docs_page_exactly_once(self) -> None:
         _, table = (DOCS / "index.md").read_text().split("## Start\n")
         named = ["index.md", *re.findall(r"\]\(([^)]+)\)", table)]
-        self.assertEqual(sorted(page.name for page in PAGES if page.parent == DOCS), sorted(named))
+        pages = [str(page.relative_to(DOCS)) for page in PAGES if page.is_relative_to(DOCS)]
+        self.assertEqual(sorted(pages), sorted(named))
 
     def test_readme_twistd_example_adds_the_embedded_member_to_its_application(self) -> None:
         program = readme_program("EtcdService")

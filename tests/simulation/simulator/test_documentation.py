@@ -1,4 +1,4 @@
-"""The examples in docs/simulation.md run as written."""
+"""The examples in docs/internals/simulation.md run as written."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, ResponseHeader
 from twistedetcd.testing.checks import Change, Operation
 
-PAGE = Path(__file__).parents[3] / "docs" / "simulation.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "simulation.md"
 
 
 class DocumentationTests(SynchronousTestCase):

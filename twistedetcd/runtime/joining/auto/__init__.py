@@ -4,7 +4,7 @@ The start of a member with ``--initial-cluster-state=auto``, which forms, joins 
 ``opening`` is the start loop, which a single member with ``--restore-if-empty`` also runs.
 `twistedetcd.server.auto` has the part of the running members, and the manual has the rules.
 
-The life of an empty start, whose rules are in ``docs/auto-cluster.md`` and ``docs/backup-rules.md``:
+The life of an empty start, whose rules are in ``docs/auto-cluster.md`` and ``docs/automatic-restore.md``:
 
 1. ``opening`` finds no data, and locks the data directory.
 2. ``enrollment`` asks the seeds for their status. If a cluster is running, the member joins it, and the
