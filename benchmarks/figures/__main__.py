@@ -1,8 +1,8 @@
 """
-Measure every figure of docs/performance.md, then rewrite its tables, its chart and the table of the README.
+Measure every figure of docs/performance.md, benchmarks/RESULTS.md and the README, and rewrite them.
 
 Each finished step is saved, so the same command resumes an interrupted run, and repeats the steps that
-failed. The pages change only once all steps have valid results. docs/performance.md lists what a run needs.
+failed. The pages change only once all steps have valid results. benchmarks/RESULTS.md lists what a run needs.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def _run_steps(
 
 
 def _read_pages() -> dict[str, str]:
-    texts = {name: (CHECKOUT / name).read_text() for name in (pages.MANUAL, pages.README)}
+    texts = {name: (CHECKOUT / name).read_text() for name in (pages.MANUAL, pages.RESULTS, pages.README)}
     pages.check_markers(texts.values(), tables.BLOCKS)
     return texts
 

@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 from benchmarks.harness.processes import BenchError
 
 MANUAL, CHART, README = "docs/performance.md", "docs/performance.svg", "README.md"
+RESULTS = "benchmarks/RESULTS.md"
 BLOCK = re.compile(r"^<!-- figures: (\S+) -->\n(.*?)^<!-- end of figures -->$", re.DOTALL | re.MULTILINE)
 
 
@@ -17,8 +18,8 @@ def check_markers(texts: Collection[str], names: Collection[str]) -> None:
     wrong = {name for name in (*found, *names) if found.count(name) != 1 or name not in names}
     if wrong:
         raise BenchError(
-            f"{MANUAL} and {README} must mark each table of benchmarks/figures/tables.py once, and no other; "
-            f"check the markers of: {', '.join(sorted(wrong))}."
+            f"{MANUAL}, {RESULTS} and {README} must mark each table of benchmarks/figures/tables.py once, "
+            f"and no other; check the markers of: {', '.join(sorted(wrong))}."
         )
 
 

@@ -149,7 +149,7 @@ _HEADLINES = {
     "CPU time of three members for each heartbeat of 500 Kubernetes nodes, µs": "three-apiserver-steady",
     "Heap of each of those members, MiB": "three-apiserver-heap",
     "Restart with five million keys and a cold cache, s": "store-cold-restart",
-    "Another client's longest put during a [flood of writes](docs/performance.md#crowds) over 200 "
+    "Another client's longest put during a [flood of writes](benchmarks/RESULTS.md#crowds) over 200 "
     "connections, s": "crowd-flood200",
     "Recovery after that flood, s": "crowd-flood200:figure",
 }

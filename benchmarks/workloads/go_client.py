@@ -85,7 +85,7 @@ def find_benchmark(environment: Mapping[str, str]) -> str:
     """Return the program that the ``BENCHMARK`` environment variable names, or raise `BenchError`."""
     found = shutil.which(environment.get("BENCHMARK", ""))
     if found is None:
-        raise BenchError("Set BENCHMARK to the path of etcd's benchmark program; see docs/performance.md.")
+        raise BenchError("Set BENCHMARK to the path of etcd's benchmark program; see benchmarks/RESULTS.md.")
     return found
 
 

@@ -47,6 +47,7 @@ class RunTests(SynchronousTestCase):
         self.checkout = Path(self.mktemp())
         write(self.checkout / pages.MANUAL, "Before.\n" + EMPTY_BLOCK.format("a") + "After.\n")
         write(self.checkout / pages.README, EMPTY_BLOCK.format("b"))
+        write(self.checkout / pages.RESULTS, "")
         self.original = self.manual()
         self.conditions = dict(CONDITIONS)
         self.missing = []

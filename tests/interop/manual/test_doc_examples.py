@@ -21,7 +21,9 @@ from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, script
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
-CONTRIBUTOR_PAGES = [ROOT / name for name in ("CONTRIBUTING.md", "RELEASING.md", "tests/README.md")]
+CONTRIBUTOR_PAGES = [
+    ROOT / name for name in ("CONTRIBUTING.md", "RELEASING.md", "tests/README.md", "benchmarks/RESULTS.md")
+]
 PAGES = sorted([README, *CONTRIBUTOR_PAGES, *DOCS.glob("*.md"), *DOCS.glob("internals/*.md")])
 MODULE = re.compile(r"python -m (twistedetcd\.[\w.]+)([^`\n]*)")
 SECONDS_MAX = 30.0
