@@ -4,6 +4,7 @@ Bounds the memory of responses that clients have not read, without I/O.
 `twistedetcd.protocols.grpc.server` has the theory of operation.
 
 A connection refuses new streams while about 16,000 streams have unread responses that total 48 MiB or more.
+While a port's buffer is full, reads of more than 8 MiB wait, and watches and calls can delay each other.
 """
 
 from __future__ import annotations
