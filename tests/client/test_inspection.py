@@ -130,13 +130,13 @@ class QueryTests(InspectionCase):
     def test_key_that_is_named_like_the_prefix_has_a_row_of_its_own(self):
         self.wait(self.client.put("/blob/", "x" * 100))
         self.wait(self.client.put("/blob/a", ""))
-        for prefix, depth, expected in (
+        for under, depth, expected in (
             ("/blob/", 1, [(b"/blob/", 1), (b"/blob/a", 1)]),
             ("/blob/a", 1, [(b"/blob/a", 1)]),
             ("/blo", 2, [(b"/blob/", 2), (b"/blob/a", 1)]),
         ):
-            rows = self.wait(self.client.usage(prefix, depth)).rows
-            self.assertEqual(expected, [(row.prefix, row.keys) for row in rows], prefix)
+            rows = self.wait(self.client.usage(under, depth)).rows
+            self.assertEqual(expected, [(row.prefix, row.keys) for row in rows], under)
 
     def test_space_usage_sums_the_sizes_of_keys_the_user_may_read_per_prefix(self):
         """Compaction removes the history bytes."""
