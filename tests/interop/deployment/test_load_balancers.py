@@ -1,4 +1,4 @@
-"""Our client and etcdctl behind nginx, HAProxy and Traefik, with the settings of docs/deployment.md."""
+"""Our client and etcdctl behind nginx, HAProxy and Traefik, with the settings in docs/examples."""
 
 from __future__ import annotations
 
@@ -40,6 +40,12 @@ http {
     include etcd.conf;
 }
 """
+EXAMPLE_BY_FILE_NAME = {
+    "etcd.conf": "nginx-etcd.conf",
+    "haproxy.cfg": "haproxy.cfg",
+    "traefik.toml": "traefik.toml",
+    "routes.toml": "routes.toml",
+}
 TRAEFIK_OFFLINE = "[global]\ncheckNewVersion = false\nsendAnonymousUsage = false\n"
 TRAEFIK_HTTP_ROUTES = """
 http.routers.etcd = {rule = "PathPrefix(`/`)", service = "etcd"}
@@ -50,10 +56,15 @@ HANG_SECONDS = 180
 
 
 def documented_files(ports_by_host: dict[str, int]) -> dict[str, str]:
-    """Return the page's configuration files by name, with each address replaced by a local port."""
-    section = (DOCS / "deployment.md").read_text().partition("## Load balancers")[2].partition("\n## ")[0]
-    section = re.sub(r"([\w.]+):2379", lambda match: f"127.0.0.1:{ports_by_host[match[1]]}", section)
-    return dict(re.findall(r"```\w+\n# (\S+)\n(.*?)```", section, re.DOTALL))
+    """Return the example configuration files by name, with each address replaced by a local port."""
+
+    def local_address(match: re.Match[str]) -> str:
+        return f"127.0.0.1:{ports_by_host[match[1]]}"
+
+    return {
+        name: re.sub(r"([\w.]+):2379", local_address, (DOCS / "examples" / example).read_text())
+        for name, example in EXAMPLE_BY_FILE_NAME.items()
+    }
 
 
 def wait_until_serving(proxy: Server) -> None:

@@ -28,9 +28,7 @@ class ProxiedPeerTests(ClusterCase):
             self.mktemp(), *arguments, tls=False, proxied=lambda name, port: free_ports(1)[0], **options
         )
         self.addCleanup(members.clean_up)
-        [settings] = re.findall(
-            r"# peer.conf\n(.*?)```", (DOCS / "internals" / "peer-protocols.md").read_text(), re.DOTALL
-        )
+        settings = (DOCS / "examples" / "nginx-peer.conf").read_text()
         home = Path(self.mktemp()).absolute()
         home.mkdir()
         (home / "nginx.conf").write_text(NGINX_CONF)

@@ -13,12 +13,12 @@ from configparser import RawConfigParser
 from http.client import HTTPConnection
 from pathlib import Path
 
-import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
 from tests.interop.procedures import DOCS
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
+from tests.manual import manifests
 from tests.service.support import config_of
 from tests.tiers import if_long
 
@@ -159,11 +159,10 @@ class DockerTests(SynchronousTestCase):
 
 
 class KubernetesTests(SynchronousTestCase):
-    """The probes on the page."""
+    """The probes of docs/kubernetes.md."""
 
     def test_documented_kubernetes_probes_succeed_on_a_serving_member(self) -> None:
-        [block] = re.findall(r"```yaml\n(.*?)```", (DOCS / "deployment.md").read_text(), re.DOTALL)
-        probes = yaml.safe_load(block)
+        *_, probes = manifests("kubernetes.md")
         self.assertEqual({"startupProbe", "livenessProbe", "readinessProbe"}, set(probes))
         server = our_server(self.mktemp())
         self.addCleanup(server.clean_up)
