@@ -56,6 +56,8 @@ class ServerMixin:
     """
     Mixin that gives each trial or unittest test a member.  List it first in the base classes.
 
+    If your class has its own ``setUp``, call ``super().setUp()`` at its beginning.
+
     Attributes:
         etcd_options: The member's flags, named with underscores, such as ``{"max_txn_ops": 1000}``.
         etcd_server: The member, with its ``url`` and a blocking ``client``.

@@ -129,7 +129,7 @@ class MemberTests(SynchronousTestCase):
         server = our_server(self.mktemp())
         self.addCleanup(server.clean_up)
         server.start()
-        [program] = re.findall(r"(?s)```py\n(import grpc\n.*?)```", (DOCS / "client.md").read_text())
+        program = (DOCS.parent / "examples/grpcio_client.py").read_text()
         self.assertIn("127.0.0.1:2379", program)
         program = program.replace("127.0.0.1:2379", server.endpoint)
         self.assertEqual("b'hello'\nb'hello again'\n", output_of([sys.executable, "-c", program]))
