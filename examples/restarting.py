@@ -9,7 +9,7 @@ import signal
 
 from twisted.application.service import Application
 from twisted.internet import reactor
-from twisted.logger import Logger
+from twisted.logger import Logger  # noqa: TID251 (an application uses its own logger)
 from twisted.python.failure import Failure
 
 from twistedetcd import Config, EtcdService
