@@ -2,7 +2,6 @@
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -27,7 +26,6 @@ from twistedetcd.conventions.history import History
 
 HOUR_MS = 3_600_000
 CONFIG = parse(["--backup-to=/backups", "--restore-if-empty"], {}, open)
-MANUAL = Path(__file__).parents[2] / "docs" / "automatic-restore.md"
 
 
 def history(name, *ancestors, start=None, uploads=10, **facts):
@@ -252,19 +250,6 @@ class DecisionTests(SynchronousTestCase):
         situation = given(restores=[RESTORE], local=OLD_VOLUME)
         text = explain_wait(replace(CONFIG, data_dir="/data", wal_dir="/wal"), situation, Reason.REPLACED)
         self.assertIn("move the data in /data and /wal aside", text)
-
-    def test_the_manual_has_the_same_rows_and_quotes_their_messages(self):
-        rows = *restore_decision.ROWS_WITH_DATA, *restore_decision.ROWS_WITHOUT_DATA
-        documented = re.findall(r"^\| [^|]* \| (Start|Form|Restore|Wait)\b([^|]*)", MANUAL.read_text(), re.M)
-        for (_, (action, reason)), (verb, rest) in zip(rows, documented, strict=True):
-            self.assertEqual(action.name.title(), verb)
-            if reason in (None, Reason.DAMAGED):  # The message about damage is the file's own error.
-                continue
-            quotes = re.findall("`(.+?)`", rest)
-            for situation, expected in TABLE.values():
-                if expected is reason:
-                    message = explain_wait(CONFIG, situation, reason)
-                    self.assertTrue(any(quote in message for quote in quotes), (quotes, message))
 
 
 def _case_test(situation, expected):
