@@ -51,7 +51,7 @@ class RunningClusterTests(HostsCase):
         self.assertIn("Authentication Status: true", status)
 
     def test_members_present_their_renewed_certificates_without_a_restart(self) -> None:
-        *renew, install, check = commands_of("Renewing the certificates", "auto-cluster.md")
+        *renew, install, check = commands_of("Renewing the certificates", "tls.md")
         self.on(OPERATOR, *renew)
         for host in HOSTS:
             check_host = check.replace(address("m1"), address(host))

@@ -138,7 +138,7 @@ class ClusterProcedureTests(ShellCase):
     def test_new_ca_keeps_every_write_and_shuts_out_the_old_certificates(self) -> None:
         commands = commands_of("tls.md", "Replacing the CA")
         *create, trust_both, verify, use_new, health, trust_new, restart = commands
-        *renew, install, _ = commands_of("auto-cluster.md", "Renewing the certificates")
+        *renew, install, _ = commands_of("tls.md", "Renewing the certificates")
         steps = quiet("cp root.pem forgotten.pem", *create, "give_client both.pem ca.pem")
         for host in HOSTS:
             steps += [*quiet(f"cp both.pem {host}"), *on(host, trust_both)]

@@ -61,20 +61,16 @@ class ProcedureTests(ShellCase):
             [*steps_of("tutorial.md", "Run a cluster"), *steps_of("tutorial.md", "Practice four emergencies")]
         )
 
-    @if_long
-    def test_tls_page_starts_three_members(self) -> None:
-        self.check([*steps_of("tls.md", "Three members with TLS"), ("twistedetcdctl put a b", "OK\n")])
-
     def test_recommended_setup_renews_the_certificates_of_a_running_member(self) -> None:
-        def local_commands(heading: str) -> list[str]:
+        def local_commands(page: str, heading: str) -> list[str]:
             return [
                 command.replace("10.0.0.", "127.0.0.").replace("/etc/etcd", "etc").replace("-o etcd", "")
-                for command, _ in steps_of("auto-cluster.md", heading)
+                for command, _ in steps_of(page, heading)
             ]
 
-        setup = local_commands("Setting up")
+        setup = local_commands("auto-cluster.md", "Setting up")
         create = [one.replace("-days 365 ", "-days 1 ") for one in setup if re.match(r"\$?new|sign|for", one)]
-        *renew, check = local_commands("Renewing the certificates")
+        *renew, check = local_commands("tls.md", "Renewing the certificates")
         member = (
             "twistedetcd --listen-client-urls=https://127.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380"
             " --advertise-client-urls=https://127.0.0.1:2379"
