@@ -102,6 +102,7 @@ class WriteTests(WriteSteps, SingleMemberCase):
         self.page.set_viewport_size(viewport)
         self.run_scenarios(
             self.double_click,
+            self.held_enter,
             self.selected_value,
             self.writes_after_the_preview,
             self.large_diff,
@@ -132,6 +133,20 @@ class WriteTests(WriteSteps, SingleMemberCase):
         self.screenshot("double-click")
         self.press("Overwrite")
         expect(self.value).to_contain_text('"a": 1')
+
+    def held_enter(self):
+        """The Enter that confirmed a plan does not go on to close its report."""
+        self.fill("/held/", 2)
+        self.preview_deletion("/held/")
+        self.client.put("/held/000", "theirs")
+        self.dialog.get_by_role("button", name="Delete 2 keys").focus()
+        self.page.keyboard.down("Enter")
+        expect(self.dialog.get_by_role("button", name="Close")).to_be_focused()
+        self.page.keyboard.down("Enter")  # The key is still down, so this is a repetition.
+        self.page.keyboard.up("Enter")
+        self.assertIn("modified by a later write", self.page.locator("body").inner_text())
+        self.page.keyboard.press("Enter")
+        expect(self.dialog).to_have_count(0)
 
     def selected_value(self):
         """Delete applies to the value on the screen.  After a conflict, it shows the change and can go on."""

@@ -226,6 +226,10 @@ export function dialog(title, content, style = "") {
     event.preventDefault();
     event.stopPropagation();
   }, { capture: true });
+  // Likewise, an Enter that is held down would press whichever button gets the focus next, and so close a report unread.
+  element.addEventListener("keydown", (event) => {
+    if (event.repeat && event.key === "Enter" && !event.target.matches("textarea")) event.preventDefault();
+  });
   const keepOpenWhile = (condition) => (element.mustStay = condition), onEscape = (action) => (element.escape = action);
   fill(element, h("h2", title), content({ close, signal: closed.signal, keepOpenWhile, onEscape }));
   document.body.append(element);
