@@ -115,9 +115,18 @@ class ProcedureTests(ShellCase):
             command.replace("https://10.0.0.3:2380", "http://127.0.0.1:23803")
             for command, _ in steps_of("emergencies.md", "Replacing a member by hand")
         ]
+        page = section(DOCS / "clustering.md", "Bootstrapping a cluster").replace("\\\n", "")
+        [(first_member, cluster)] = re.findall(r"(twistedetcd --name=m1 .*) --initial-cluster=(\S+)", page)
+        any_member = re.sub(r"(=m|:2379|:2380)1", r"\1$1", first_member)
+        [discovery_flags] = re.findall(r"`(--discovery-token=.*?)`", section(DOCS / "clustering.md"))
         self.check(
             [
-                *steps_of("clustering.md", "Bootstrapping a cluster"),
+                (f'member() {{ exec {any_member} "${{@:2}}" > m$1.log 2>&1; }}', ""),
+                ("ready() { until etcdctl endpoint health &> /dev/null; do sleep 0.2; done; }", ""),
+                (f"cluster={cluster}", ""),
+                ("for n in 1 2 3; do member $n --initial-cluster=$cluster & done", ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793", ""),
+                ("ready; etcdctl put greeting hello", "OK\n"),
                 *quiet("kill -9 $!; wait $!; rm -r m3.etcd"),
                 *quiet("export ETCDCTL_ENDPOINTS=127.0.0.1:23791,127.0.0.1:23792"),
                 *quiet("until etcdctl put greeting 'hello again'; do sleep 0.2; done"),
@@ -125,7 +134,12 @@ class ProcedureTests(ShellCase):
                 ("member 3 --initial-cluster=$cluster --initial-cluster-state=existing &", ""),
                 ("export ETCDCTL_ENDPOINTS=127.0.0.1:23793", ""),
                 ("ready; etcdctl get greeting --print-value-only", "hello again\n"),
+                ("unset ETCDCTL_ENDPOINTS", ""),
                 *steps_of("clustering.md", "etcd discovery"),
+                (f"for n in 5 6 7; do member $n {discovery_flags} & done", ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:23795,127.0.0.1:23796,127.0.0.1:23797", ""),
+                ("ready; etcdctl member list | grep -c ', started'", "3\n"),
+                ("kill $(jobs -p); wait", ""),
             ]
         )
 
