@@ -7,6 +7,7 @@ import re
 from tests.deploy import artifacts
 from tests.deploy.hosts import HOSTS, OPERATOR, HostsCase, commands_of
 from tests.deploy.sandbox import CommandError
+from tests.interop.manual.emergency_commands import recovery_commands
 
 
 class AutomaticRestoreTests(HostsCase):
@@ -23,7 +24,7 @@ class AutomaticRestoreTests(HostsCase):
         self.lose_data("m1", "m3")
         self.start("m1")
         self.assertRaises(CommandError, self.put, "green", "m1")
-        self.follow("The quorum is lost", "m2")
+        self.on("m2", *recovery_commands("The quorum is lost"))
         self.start("m3")
         self.assert_healthy("red")
 
@@ -73,10 +74,10 @@ class ManualRestoreTests(HostsCase):
 
     def test_one_of_two_separately_recovered_members_is_kept(self) -> None:
         self.stop(*HOSTS)
-        self.follow("The quorum is lost", "m1")
+        self.on("m1", *recovery_commands("The quorum is lost"))
         self.put("red", "m1")
         self.mark_journal("m2")
-        *recover, _ = commands_of("The quorum is lost")
+        *recover, _ = recovery_commands("The quorum is lost")
         self.on("m2", *recover)
         self.start("m2")
         self.wait_for_log("m2", "with its data moved aside")
@@ -101,7 +102,7 @@ class OldVolumeTests(HostsCase):
         self.wait_for_log("m2", "waiting to")
         self.assertRaises(CommandError, self.ctl, "get /app/color --consistency=s", "m2")
 
-        stop, recover, start = commands_of("The quorum is lost")
+        stop, recover, start = recovery_commands("The quorum is lost")
         self.on("m2", stop, f"{recover} --bump-revision=2000000000 --mark-compacted")
         self.follow("Moving data aside", "m1", "m3")
         self.on("m2", start)

@@ -1,23 +1,34 @@
 """Runs the commands of ``emergencies.md``, as printed, on a cluster of processes."""
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from tests.interop.procedures import steps_of
+from tests.interop.procedures import DOCS, section, steps_of
 from tests.interop.self_managing import eventually
 from tests.interop.servers import ENVIRONMENT, script, wait_until
 from twistedetcd import sync
 
 BUMP = 1_000_000_000
 """What the tests put in place of ``NUMBER``."""
+REBUILD = "Rebuild from one member"
 
 
 def commands_of(heading):
     return [command for command, _ in steps_of("emergencies.md", heading)]
+
+
+def recovery_commands(emergency):
+    """Return the commands that recover and start the survivor, with the flags in an emergency's row."""
+    _compare, stop, recover, start, _update, _check_hashes = commands_of(REBUILD)
+    [flags] = re.findall(
+        rf"\| {emergency}[^|]*\| (?:None|`(.+?)`)", section(DOCS / "emergencies.md", REBUILD)
+    )
+    return [stop, f"{recover} {flags}", start]
 
 
 class Operator:

@@ -15,7 +15,7 @@ from tests.examples import PARTS, install_plugins
 from tests.interop.backing_up import SHORT_QUIET_PERIOD, wait_for_log
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
-from tests.interop.procedures import steps_of
+from tests.interop.manual.emergency_commands import REBUILD, commands_of, recovery_commands
 from tests.interop.self_managing import AUTO, eventually
 from tests.interop.servers import ENVIRONMENT, script, wait_until
 from tests.tiers import if_long
@@ -46,6 +46,7 @@ SECTIONS = {
 """The method of `Emergencies` for each section.  `tests.deploy` covers systemd."""
 SECTIONS_TESTED_ELSEWHERE = (
     "The root password is lost",  # in test_doc_procedures
+    REBUILD,  # in test_rolled_back_disks and test_stale_survivors
     "Restoring disk snapshots",  # in test_rolled_back_disks
     "A running member warns of damage",  # in test_damaged_members
     "Without a backup",  # in test_damaged_members
@@ -263,9 +264,11 @@ class Emergencies:
             members.change_peer_ports(reused_ports)
         plan = self.utl("recover", *(members[name].data for name in NAMES))
         [newest] = [name for name in NAMES if f"With --yes {members[name].data} " in plan]
-        self.utl("recover", members[newest].data, "--yes", "--bump-revision=0")
+        _, recover, _ = recovery_commands("All members have new addresses")
+        _, flags = recover.split("/var/lib/etcd")
+        self.utl("recover", members[newest].data, *flags.split())
         members[newest].start()
-        *_, (update, _) = steps_of("emergencies.md", "All members have new addresses")
+        *_, update, _ = commands_of(REBUILD)
         update = update.replace("https://10.0.1.1:2380", members.peer_url(newest))
         endpoints = ",".join(members[name].endpoint for name in NAMES)
         update = update.replace("twistedetcdctl", f"{script('twistedetcdctl')} --endpoints={endpoints}")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
-from tests.interop.manual.emergency_commands import BUMP, Operator, commands_of
+from tests.interop.manual.emergency_commands import BUMP, REBUILD, Operator, commands_of, recovery_commands
 from tests.interop.procedures import DOCS, section
 from tests.interop.self_managing import AUTO, eventually
 from tests.interop.servers import wait_until
@@ -65,10 +65,10 @@ class RolledBackDisks(Operator):
             self.members.stop(name)
 
     def rebuild_from(self, newest):
-        """Follow steps 3 to 7 of the procedure for disk snapshots."""
-        *_, recover, check_hashes = commands_of("Restoring disk snapshots")
-        self.run_command(recover, newest)
-        self.members.start(newest)
+        """Follow the steps that come after the choice of the survivor."""
+        *_, check_hashes = commands_of(REBUILD)
+        for command in recovery_commands("The survivor is a restored disk"):
+            self.run_command(command, newest)
         for name in NAMES:
             if name != newest:
                 self.replace(name)
@@ -88,7 +88,8 @@ class RolledBackDisks(Operator):
             self.take_disk_snapshot(name)
         self.put("m1", "later")
         self.stop_all()
-        list_backups, compare, *_ = commands_of("Restoring disk snapshots")
+        [list_backups] = commands_of("Restoring disk snapshots")
+        compare, *_ = commands_of(REBUILD)
         self.run_command(list_backups)
         for name in NAMES:
             self.restore_disk(name)

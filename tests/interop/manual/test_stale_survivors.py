@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
-from tests.interop.manual.emergency_commands import Operator, commands_of
+from tests.interop.manual.emergency_commands import Operator, recovery_commands
 from tests.interop.procedures import DOCS, section
 from tests.interop.self_managing import eventually
 from tests.interop.servers import wait_until
@@ -92,7 +92,7 @@ class StaleSurvivor(Operator):
         return int(row["REVISION"]), output
 
     def assert_recovery_reaches(self, revision):
-        for command in commands_of(HEADING):
+        for command in recovery_commands(HEADING):
             self.run_command(command, SURVIVOR)
         with self.connect(SURVIVOR) as client:
             self.assertEqual(revision, client.get("key").mod_revision)
