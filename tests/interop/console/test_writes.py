@@ -200,6 +200,14 @@ class WriteTests(WriteSteps, SingleMemberCase):
         expect(self.page.locator(".change")).to_have_count(3)
         newest.get_by_text("more lines").click()
         self.assertIn('+   "f1099": "all"', newest.inner_text())
+        # With more than a thousand edits, the unchanged lines between them are still not shown as removed.
+        many = ["f0", *list(fields)[500:]]
+        self.client.put("/large/a", json.dumps(dict.fromkeys(fields, "all") | dict.fromkeys(many, "new")))
+        expect(self.page.locator(".change")).to_have_count(4)
+        self.assertEqual(
+            ['"f0": "all",', '"f500": "all",'],
+            [line.strip() for line in newest.locator("del").all_inner_texts()[:2]],
+        )
 
     def similar_names(self):
         under = "/registry/apiextensions.k8s.io/customresourcedefinitions/"

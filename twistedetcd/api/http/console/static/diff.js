@@ -6,40 +6,52 @@ import { h, scrollable } from "./ui.js";
 const LINES_MAX = 200;
 const EDITS_MAX = 1000;
 const MARKS = { span: " ", del: "−", ins: "+" };
-const tagged = (kind, lines) => lines.map((line) => [kind, line]);
 
 /**
- * Return [kind, line] pairs with the fewest edits, or a full replacement if more than EDITS_MAX are needed.
+ * Return the most lines that both lists have in the same order, or none if more than EDITS_MAX edits separate them.
  *
  * This is Myers's algorithm, whose cost grows with the number of edits.  A path has consumed `i` old and `j` new
  * lines.  Each round adds one edit, and keeps only the path that gets furthest for each difference of `i` and `j`.
  */
-function edits(olds, news) {
-  function extend(previous, kind, from, to) {
+function commonLines(olds, news) {
+  function extend(previous, from, to) {
     let run = 0;
     while (from + run < olds.length && olds[from + run] === news[to + run]) run++;
-    return { previous, kind, run, i: from + run, j: to + run };
+    return { previous, run, i: from + run, j: to + run };
   }
-  let paths = [extend(null, null, 0, 0)];
+  let paths = [extend(null, 0, 0)];
   for (let total = 0; total <= EDITS_MAX; total++) {
     const complete = paths.find(({ i, j }) => i === olds.length && j === news.length);
-    if (complete) return editsOf(complete, olds, news);
+    if (complete) return matchedLines(complete, olds);
     paths = Array.from({ length: paths.length + 1 }, (_, at) => {
       const left = paths[at - 1], right = paths[at];
-      return !left || right?.i > left.i ? extend(right, "ins", right.i, right.j + 1) : extend(left, "del", left.i + 1, left.j);
+      return !left || right?.i > left.i ? extend(right, right.i, right.j + 1) : extend(left, left.i + 1, left.j);
     });
   }
-  return [...tagged("del", olds), ...tagged("ins", news)];
+  return [];
 }
 
-function editsOf(path, olds, news) {
-  const parts = [];
-  for (let step = path; step; step = step.previous) {
-    const { previous, kind, run, i } = step;
-    parts.push(tagged("span", olds.slice(i - run, i)));
-    if (previous) parts.push([[kind, kind === "del" ? olds[previous.i] : news[previous.j]]]);
+function matchedLines(path, olds) {
+  const runs = [];
+  for (let step = path; step; step = step.previous) runs.push(olds.slice(step.i - step.run, step.i));
+  return runs.reverse().flat();
+}
+
+/** Return the [kind, line] pairs that turn the old lines into the new ones. */
+function edits(olds, news) {
+  // A line that only one side has is certainly an edit, so leaving it out saves the search's time and its EDITS_MAX.
+  const oldSet = new Set(olds), newSet = new Set(news);
+  const common = commonLines(olds.filter((line) => newSet.has(line)), news.filter((line) => oldSet.has(line)));
+  const pairs = [];
+  for (let i = 0, j = 0, at = 0; i < olds.length || j < news.length; ) {
+    if (i < olds.length && olds[i] !== common[at]) pairs.push(["del", olds[i++]]);
+    else if (j < news.length && news[j] !== common[at]) pairs.push(["ins", news[j++]]);
+    else {
+      pairs.push(["span", common[at]]);
+      [i, j, at] = [i + 1, j + 1, at + 1];
+    }
   }
-  return parts.reverse().flat();
+  return pairs;
 }
 
 /** Render the changed lines with one line of context.  Either record may be absent. */
