@@ -213,6 +213,12 @@ class EveryFlagTests(SynchronousTestCase):
                         self.assertTrue(any(name in message for name in named), (flag.name, message))
                         self.assertTrue(message.isprintable(), (flag.name, message))
 
+    def test_deprecated_flags_follow_the_rule_of_the_flags_page(self) -> None:
+        replacements = {name: flag.replacement_flag for name, flag in FLAG_BY_NAME.items()}
+        for name, replacement in replacements.items():
+            if replacement:
+                self.assertEqual(f"experimental-{replacement}", name)
+
     def test_flags_page_matches_the_flag_table(self) -> None:
         path = os.path.join(os.path.dirname(twistedetcd.__file__), "..", "docs", "flags.md")
         with open(path, encoding="utf-8") as page:
