@@ -319,10 +319,7 @@ class GunicornTests(ServerRules, SynchronousTestCase):
     @if_long
     def test_command_of_the_systemd_unit_serves_and_stops_on_sigterm_to_the_main_process(self):
         unit = RawConfigParser()
-        [text] = re.findall(
-            r"```ini\n(.*?app\.service.*?)```", (DOCS / "deployment.md").read_text(), re.DOTALL
-        )
-        unit.read_string(text)
+        unit.read_string((DOCS / "examples" / "app.service").read_text())
         self.assertEqual("mixed", unit["Service"]["KillMode"])
         words = shlex.split(unit["Service"]["ExecStart"])
         self.assertEqual(["/opt/app/bin/twistedetcd", "run"], words[:2])
