@@ -14,6 +14,7 @@ To give the applier options, or to test one without a factory, override `Applier
 The suite applies requests of every kind.  Override `ApplierKit.requests` to add those that your applier
 handles, and test their results separately: the suite checks only the rules common to all appliers.  It also
 repeats each request with keys, values and range ends that are not UTF-8, which any client can send.
+It cannot check whether results depend on the host, the date or the plugin's version.
 """
 
 from __future__ import annotations

@@ -24,6 +24,11 @@ simulated clock and deliver pending bytes.
 A failure names its rule.  The test of an optional capability skips if the transport does not use the
 capability at all, and fails if the transport uses it wrongly.  **Read the reason of each skip:** it says what
 your users will lack.
+
+Neither this suite nor ``PluginKit`` checks authentication, encryption or malformed input.  Their only network
+faults are partitions and stalls.  They also do not check a peer with several URLs, messages of the largest
+size, the memory that a snapshot transfer needs, or that ``send`` reports a dropped message only after it has
+returned.
 """
 
 from __future__ import annotations
