@@ -61,9 +61,9 @@ function parseJSON(text) {
   }
 }
 
-/** Return the reason in an error's body.  The member sends JSON with a message, or one line of plain text. */
+/** Return the reason in an error's body.  The member sends JSON with a message, or plain text. */
 function describeFailure({ status, statusText }, body) {
-  if (/^[^<{\n]+$/.test(body.trim())) return body.trim();
+  if (/^[^<{]+$/.test(body.trim())) return body.trim();
   return parseJSON(body)?.message ?? `A proxy responded with status ${`${status} ${statusText}`.trim()} instead of the member.`;
 }
 
