@@ -29,6 +29,7 @@ LENIENT_MODULES = {
     "cli/aliases.py": "it links programs",
     "cli/daemon/system.py": "it finds the program",
     "config/root_password.py": "it words an error",
+    "run.py": "it finds the command",
     "runtime/lifecycle/port_checks.py": "it skips a check that binding the port repeats",
 }
 
