@@ -15,7 +15,9 @@ NOT_UPDATED = re.compile(f"Not updated since {TIME}")
 class RefreshTests(SingleMemberCase):
     def test_figure_that_is_not_refreshed_says_how_old_it_is(self):
         self.page.clock.install()
-        self.run_scenarios(self.measurement_time, self.slow_load, self.missing_metrics, self.dead_member)
+        self.run_scenarios(
+            self.measurement_time, self.slow_load, self.missing_metrics, self.dead_member, self.lost_session
+        )
 
     def measurement_time(self):
         """Usage says when it was measured, and Refresh measures again."""
@@ -72,6 +74,17 @@ class RefreshTests(SingleMemberCase):
         self.members.start()
         expect(self.page.locator(".timeline").get_by_text("Live")).to_be_visible()
         expect(self.page.locator("main")).not_to_contain_text(NOT_UPDATED)
+
+    def lost_session(self):
+        """The banner ends even if a read other than the poll is the first to need a login."""
+        self.visit("usage")
+        self.expect_text("Measured at")
+        self.page.route("**/inspect/overview", lambda route: route.abort())
+        expect(self.page.locator("#banner")).to_contain_text("Disconnected")
+        self.enable_auth()
+        self.click("Refresh")
+        self.expect_text("This cluster requires authentication")
+        expect(self.page.locator("#banner")).to_be_empty()
 
 
 class FollowerCase(BrowserCase):

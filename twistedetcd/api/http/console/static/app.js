@@ -42,6 +42,7 @@ function showLogin(reason) {
   closeDialogs();
   session.set({});
   clearWarnings(find("#warnings"));
+  showProblem(""); // No poll runs during a login, so none would take the banner down.
   setTitle("Log in");
   document.body.classList.add("anonymous");
   const name = h("input", { required: true, autocomplete: "username" });
@@ -97,8 +98,7 @@ async function poll() {
   try {
     state.overview = await call("inspect/overview", {}, AbortSignal.timeout(5000));
   } catch (error) {
-    if (needsLogin) showProblem("");
-    else showFailedPoll(error);
+    if (!needsLogin) showFailedPoll(error);
     return;
   }
   state.overviewAt = Date.now();
