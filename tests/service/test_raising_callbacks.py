@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 
 from tests.service.support import ServiceCase, config_of, reactor
 from twistedetcd.errors import MemberError
+from twistedetcd.runtime.lifecycle.open_member import LocalMember
 from twistedetcd.service import EtcdService
 
 
@@ -50,6 +51,16 @@ class RaisingCallbackTests(ServiceCase):
     async def test_member_closes_although_its_transport_raises_at_the_shutdown_notice(self):
         etcd = await self.started()
         self.patch(etcd.member.clustering.peers, "announce_shutdown", raise_application_error)
+        await self.assertFailure(etcd.stopService(), ApplicationError)
+        self.assert_nothing_left()
+
+    async def test_ready_reports_a_failed_start_although_the_disconnection_raises(self):
+        failures = []
+        etcd = self.build(endpoints=["unusable"], on_fatal=failures.append)
+        self.patch(LocalMember, "disconnect", lambda _: raise_application_error())
+        etcd.startService()
+        await self.assertFailure(etcd.ready.addTimeout(self.timeout / 4, reactor), MemberError)
+        self.assertEqual(1, len(failures))
         await self.assertFailure(etcd.stopService(), ApplicationError)
         self.assert_nothing_left()
 
