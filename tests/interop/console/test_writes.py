@@ -135,7 +135,7 @@ class WriteTests(WriteSteps, SingleMemberCase):
         expect(self.value).to_contain_text('"a": 1')
 
     def held_enter(self):
-        """The Enter that confirmed a plan does not go on to close its report."""
+        """The Enter that confirmed a plan does not also close its report."""
         self.fill("/held/", 2)
         self.preview_deletion("/held/")
         self.client.put("/held/000", "theirs")
@@ -149,7 +149,7 @@ class WriteTests(WriteSteps, SingleMemberCase):
         expect(self.dialog).to_have_count(0)
 
     def selected_value(self):
-        """Delete applies to the value on the screen.  After a conflict, it shows the change and can go on."""
+        """Delete applies to the value on the screen.  A conflict shows the change, and offers a retry."""
         self.client.put("/selected/a", "old")
         self.open_key("/selected/a", "old")
         self.value.select_text()

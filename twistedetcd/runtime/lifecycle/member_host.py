@@ -37,7 +37,7 @@ class OpenMember(Protocol):
         """Make `close_client_ports` abort the calls in flight."""
 
     def disconnect(self) -> Deferred[Any]:
-        """Make a failed member look dead to its peers and clients, although its process goes on."""
+        """Make a failed member look dead to its peers and clients, although its process continues."""
 
 
 class MemberHost(Protocol):
