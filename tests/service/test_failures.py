@@ -92,6 +92,15 @@ class FailureTests(ServiceCase):
         (await self.started()).member.failed(Failure(CallTimeoutError()))
         self.assertEqual(1, len(self.flushLoggedErrors(CallTimeoutError)))
 
+    async def test_error_that_stops_a_member_keeps_the_error_that_led_to_it(self) -> None:
+        """A traceback shows that context, which may be the only sign of what went wrong in a plugin."""
+        failed: Deferred[None] = Deferred()
+        etcd = await self.started(on_fatal=failed.errback)
+        error, context = MemberError("the plugin failed"), KeyError("setting")
+        error.__context__ = context
+        etcd.member.failed(Failure(error))
+        self.assertIs(context, (await self.assertFailure(failed, MemberError)).__context__)
+
     @extended
     @inlineCallbacks
     def test_unexpectedly_closed_listening_socket_stops_the_member(self) -> Any:
