@@ -13,6 +13,8 @@ from twistedetcd.client.watch import WATCH_PATH
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.testing.cluster import SimulatedCluster
 
+LARGE_VALUE = b"x" * 100_000
+
 
 class RestoreTests(SynchronousTestCase):
     def setUp(self):
@@ -154,6 +156,52 @@ class RestoreTests(SynchronousTestCase):
             self.restart()
             self.cluster.advance(3)
 
+    def test_watch_of_puts_continues_if_its_last_put_was_deleted_by_the_same_transaction(self):
+        watch = self.client.watch(*prefix("m/"), only="put")
+        self.result(watch.begun)
+        for value in (b"small", LARGE_VALUE, b"last"):
+            self.result(self.client.txn([], [txn.put("m/z", value), txn.delete("m/z", b"")]))
+            self.assertEqual(value, self.result(watch.next()).kv.value)
+            self.restart()
+            self.cluster.advance(3)
+
+    def test_watch_of_puts_gets_no_event_of_a_store_that_lacks_its_last_put(self):
+        self.back_up()
+        watches = [self.client.watch(key, only="put") for key in ("never again", "later")]
+        self.cluster.advance(1)
+        for key in ("never again", "later"):
+            self.result(self.client.put(key, "old"))
+        for watch in watches:
+            self.result(watch.next())
+        self.refill_while_cut_off(*["noise"] * 30, "later")
+        for watch in watches:
+            self.assertRaises(errors.CompactedError, self.result, watch.next())
+
+    def test_check_does_not_read_a_large_value_again(self):
+        watch, channel = self.client.watch("a", revision=1), self.client.channel
+        self.result(self.client.put("a", LARGE_VALUE))
+        self.result(watch.next())
+        call, values = channel.call, []
+
+        def record_values(response):
+            values.extend(record.value for record in response.kvs)
+            return response
+
+        self.patch(channel, "call", lambda *request: call(*request).addCallback(record_values))
+        self.restart()
+        self.result(self.cluster.client().put("a", "next"))
+        self.assertEqual(b"next", self.result(watch.next()).kv.value)
+        self.assertEqual([0], [len(value) for value in values])
+
+    def test_mirror_of_large_values_follows_a_store_that_has_grown_past_its_revision(self):
+        self.back_up()
+        self.result(self.client.put("m/a", LARGE_VALUE))
+        mirror = self.client.mirror(*prefix("m/"))
+        self.result(mirror.synced)
+        self.refill_while_cut_off("m/a", "m/a")
+        self.cluster.advance(5)
+        self.assertEqual(b"new", mirror.records["m/a"].value)
+
     def compact_everything(self):
         return self.client.range("a").addCallback(
             lambda response: self.client.compact(response.header.revision)
@@ -195,7 +243,7 @@ class RestoreTests(SynchronousTestCase):
         self.assertEqual(b"1", self.result(watch.next()).kv.value)
 
     def test_check_that_takes_longer_than_the_call_timeout_is_given_more_time(self):
-        """Many watches read their large values at once, and share a slow link."""
+        """Many watches read their values at once, and share a slow link."""
         watch, channel, clock = self.client.watch("a", revision=1), self.client.channel, self.cluster.clock
         self.result(self.client.put("a", "0"))
         self.result(watch.next())
