@@ -129,7 +129,8 @@ class LargeMirrorTests(ClusterMixin, SynchronousTestCase):
             keys += [event.kv.key for event in (first, *self.mirror._replica.take_ready_events())]
         self.assertEqual(KEYS, keys)
 
-    def test_late_loop_pauses_also_among_unchanged_keys(self):
+    def test_late_loop_gets_a_missed_change_without_a_pause_among_unchanged_keys(self):
+        """The blocking client's ``next(0)`` would take a pause for the end of the events."""
         self.run_slices()
         events = aiter(self.mirror)
         for key in KEYS:
@@ -139,9 +140,7 @@ class LargeMirrorTests(ClusterMixin, SynchronousTestCase):
         del events
         self.result(self.client.put(KEYS[-1], "new"))
         self.cluster.advance(0.1)
-        later_events = self.start_loop()
-        self.assertEqual([0] * 6, self.run_slices(lambda: len(later_events)))
-        self.assertEqual([(Event.PUT, KEYS[-1])], later_events)
+        self.assertEqual([(Event.PUT, KEYS[-1])], self.start_loop())
 
     def test_wait_that_is_cancelled_in_a_pause_loses_no_event(self):
         self.run_slices()

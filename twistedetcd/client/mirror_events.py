@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
@@ -14,21 +14,19 @@ from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.util.work import SLICE_KEYS
 
 
-def diff_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Iterator[Event | None]:
+def diff_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Iterator[Event]:
     """
     Yield the events that turn ``old`` into ``new``, which is the state at ``revision``.
 
-    A key that needs no event yields ``None``, so that the caller can pause among many unchanged keys.
+    Unchanged keys are cheap to skip, so they cause no pause.  The blocking client's ``next(0)`` would take
+    that pause for the end of the events.
     """
-    for key, record in old.items():
-        if key in new:
-            yield None
-        else:
-            yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision), prev_kv=record)
+    for key in filterfalse(new.__contains__, old):
+        yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision), prev_kv=old[key])
     for key, record in new.items():
         known = old.get(key)
-        is_unchanged = known is record or known == record  # after a restore, equal revisions prove nothing
-        yield None if is_unchanged else Event(type=Event.PUT, kv=record)
+        if known is not record and known != record:  # after a restore, equal revisions prove nothing
+            yield Event(type=Event.PUT, kv=record)
 
 
 class PendingEvents:
@@ -42,13 +40,13 @@ class PendingEvents:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._slice: deque[Event] = deque()
-        self._sources: deque[Iterator[Event | None]] = deque()
+        self._sources: deque[Iterator[Event]] = deque()
         self._needs_pause = False
 
     def __bool__(self) -> bool:
         return bool(self._slice or self._sources)
 
-    def add(self, events: Iterable[Event | None]) -> None:
+    def add(self, events: Iterable[Event]) -> None:
         """Append events, which are not built before they are needed."""
         self._sources.append(iter(events))
 
@@ -70,7 +68,7 @@ class PendingEvents:
             self._needs_pause = False
             return  # Another loop may have taken the remaining events meanwhile.
         events = list(islice(self._sources[0], SLICE_KEYS))
-        self._slice.extend(filter(None, events))
+        self._slice.extend(events)
         self._needs_pause = len(events) == SLICE_KEYS
         if not self._needs_pause:
             self._sources.popleft()
