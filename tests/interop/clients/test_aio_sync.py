@@ -7,6 +7,7 @@ import inspect
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
@@ -119,6 +120,22 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
             return keys
 
         self.assertEqual([b"batch/a", b"batch/b", b"batch/c"], asyncio.run(main()))
+
+    def test_slow_loop_over_a_mirror_lets_other_tasks_run_within_a_batch(self):
+        self.etcd_server.client.txn([], [txn.put(f"slow/{key}", "") for key in "abc"])
+
+        async def main():
+            steps = []
+            async with self.client.mirror(*prefix("slow/")) as mirror:
+                events = aiter(mirror)
+                for _ in range(3):
+                    await anext(events)
+                    steps.append("event")
+                    asyncio.get_running_loop().call_soon(steps.append, "other")
+                    time.sleep(0.01)
+                return steps[:5]
+
+        self.assertEqual(["event", "other", "event", "other", "event"], asyncio.run(main()))
 
     def test_lock_is_released_if_its_task_is_cancelled_just_after_acquiring(self):
         lock = self.client.lock("L")
