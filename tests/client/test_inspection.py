@@ -338,7 +338,7 @@ class RevertThroughProxyTests(InspectionCase):
         self.wait(self.client.delete("jobs/consumed"))
         self.wait(self.client.put("unrelated", ""))
 
-    def resume(self, client):
+    def resume(self, client, key_prefix=""):
         open_stream = client.channel.open
 
         def open_through_proxy(path, received):
@@ -353,12 +353,19 @@ class RevertThroughProxyTests(InspectionCase):
             return call
 
         self.patch(client.channel, "open", open_through_proxy)
-        return self.wait(client.plan_revert(*prefix("jobs/"), to=self.to, unchanged_since=self.planned_at))
+        client = client.prefixed(key_prefix) if key_prefix else client
+        keys = prefix("jobs/".removeprefix(key_prefix))
+        return self.wait(client.plan_revert(*keys, to=self.to, unchanged_since=self.planned_at))
 
     def test_plan_is_complete_although_the_last_write_is_outside_its_range(self):
         plan = self.resume(self.client)
         self.assertEqual([b"jobs/consumed"], plan.conflicts)
         self.assertEqual([b"jobs/waiting"], [write.key for write in plan.writes])
+
+    def test_plan_of_a_prefixed_client_is_complete_although_the_last_write_is_outside_its_prefix(self):
+        plan = self.resume(self.client, "jobs/")
+        self.assertEqual([b"consumed"], plan.conflicts)
+        self.assertEqual([b"waiting"], [write.key for write in plan.writes])
 
     def test_user_who_cannot_confirm_the_history_is_told_to_use_a_member(self):
         error = self.assertRaises(PermissionDeniedError, self.resume, self.restricted(prefix("jobs/")))
