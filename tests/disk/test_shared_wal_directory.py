@@ -69,6 +69,17 @@ class SharedDirectoryTests(SynchronousTestCase):
         failure.restore()
         self.assertTrue(open_member(files, "second").start().is_serving)
 
+    def test_plugin_finds_no_name_that_could_be_its_own_in_a_new_directory(self):
+        create, names = SegmentsFactory.create, []
+
+        def list_and_create(factory, files, directory, *arguments):
+            names.extend(name for name in files.list(directory) if not name.startswith("."))
+            return create(factory, files, directory, *arguments)
+
+        self.patch(SegmentsFactory, "create", list_and_create)
+        open_member(SimulatedFiles(Random(0)), "first")
+        self.assertEqual([], names)
+
     def test_plugin_may_lock_the_directory_itself(self):
         create, home = SegmentsFactory.create, os.path.abspath(self.mktemp())
 
