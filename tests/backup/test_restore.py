@@ -18,7 +18,7 @@ from twistedetcd.backup.names import NO_PREDECESSOR, parse_segment_names
 from twistedetcd.backup.records import write_pruned_revision
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backups import BackupArchive
-from twistedetcd.cluster.member import Member
+from twistedetcd.cluster.member import Member, cluster_id
 from twistedetcd.errors import BackupError, NoLeaderError
 from twistedetcd.member_data import applier_plugins
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -428,6 +428,15 @@ class SeveralTimelinesTests(BackupCase):
         self.assertIn(
             "cluster other ends", utl("backup", "verify", self.source, "--max-age=1h", succeeds=False)
         )
+
+    def test_cluster_id_that_a_restore_derives_counts_as_the_same_cluster(self):
+        [directory] = self.files(self.new)
+        member = directory.parent
+        restored = self.source / f"{cluster_id([int(member.parent.name, 16)]):x}" / member.name
+        restored.mkdir(parents=True)
+        directory.rename(restored / self.new)
+        self.assertIn("replayed revisions", utl("backup", "verify", self.source, "--max-age=1h"))
+        self.assertIn(f"delete timeline {self.old}", self.prune())
 
     def test_prune_deletes_nothing_if_the_remaining_snapshots_are_damaged(self):
         flip_one_bit(*self.files(f"{self.new}/*.db"))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from twistedetcd.backup.restore_decision import REVISION_BUMP
+from twistedetcd.cluster.member import cluster_id
 from twistedetcd.errors import MemberError
 
 
@@ -51,6 +52,11 @@ def choose_bump(given: int | None, facts: BumpFacts) -> int:
             f"every member with {format_bump_flags(facts.known_lag)}"
         )
     return REVISION_BUMP
+
+
+def bumped_cluster_id(original_id: int) -> int:
+    """Return the ID of several members that are restored without ``--bump-revision``."""
+    return cluster_id([original_id])
 
 
 def sufficient_bump(known_lag: int) -> int:
