@@ -192,6 +192,9 @@ class MissingWritesTests(RecordingCase):
         self.assertEqual([], list(self.check(revision=400, bump=(400, 500)).warnings(60)))
         self.assertEqual([], list(self.check(revision=401, bump=(400, 499)).warnings(60)))
 
+    def test_backup_that_ends_with_the_bump_has_no_lost_writes(self):
+        self.assertEqual([], list(self.check(revision=500, bump=(400, 500)).warnings(60)))
+
     def test_only_a_sole_voter_that_began_below_its_own_backup_has_lost_writes(self):
         for change in (
             {"revision": 499},
