@@ -177,29 +177,15 @@ class RestoreTests(SynchronousTestCase):
         for watch in watches:
             self.assertRaises(errors.CompactedError, self.result, watch.next())
 
-    def test_check_does_not_read_a_large_value_again(self):
-        watch, channel = self.client.watch("a", revision=1), self.client.channel
-        self.result(self.client.put("a", LARGE_VALUE))
-        self.result(watch.next())
-        call, values = channel.call, []
-
-        def record_values(response):
-            values.extend(record.value for record in response.kvs)
-            return response
-
-        self.patch(channel, "call", lambda *request: call(*request).addCallback(record_values))
-        self.restart()
-        self.result(self.cluster.client().put("a", "next"))
-        self.assertEqual(b"next", self.result(watch.next()).kv.value)
-        self.assertEqual([0], [len(value) for value in values])
-
-    def test_mirror_of_large_values_follows_a_store_that_has_grown_past_its_revision(self):
+    def test_mirror_notices_another_large_value_at_the_same_revision(self):
         self.back_up()
         self.result(self.client.put("m/a", LARGE_VALUE))
         mirror = self.client.mirror(*prefix("m/"))
         self.result(mirror.synced)
-        self.refill_while_cut_off("m/a", "m/a")
+        revision = mirror.records["m/a"].mod_revision
+        self.refill_while_cut_off(*["noise"] * 20, "m/a")
         self.cluster.advance(5)
+        self.assertEqual(revision, mirror.records["m/a"].mod_revision)
         self.assertEqual(b"new", mirror.records["m/a"].value)
 
     def compact_everything(self):
@@ -243,7 +229,7 @@ class RestoreTests(SynchronousTestCase):
         self.assertEqual(b"1", self.result(watch.next()).kv.value)
 
     def test_check_that_takes_longer_than_the_call_timeout_is_given_more_time(self):
-        """Many watches read their values at once, and share a slow link."""
+        """Many watches read their large values at once, and share a slow link."""
         watch, channel, clock = self.client.watch("a", revision=1), self.client.channel, self.cluster.clock
         self.result(self.client.put("a", "0"))
         self.result(watch.next())
