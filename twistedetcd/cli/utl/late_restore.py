@@ -18,6 +18,9 @@ from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backup_standing import State
 from twistedetcd.member_data.initial_cluster import JoinInfo
 
+SILENCE_MS_MAX = 120_000
+"""Even an idle member uploads several files in this time."""
+
 
 class BegunHistory(NamedTuple):
     """The history of a restore that has not reached all its members, and its parent."""
@@ -37,16 +40,19 @@ def find_peer_timelines(source: BackupSource, membership: JoinInfo, first_revisi
     return timelines if _count_uploading_peers(timelines, membership) else []
 
 
-def find_begun_history(source: BackupSource, membership: JoinInfo) -> BegunHistory | None:
+def find_begun_history(source: BackupSource, membership: JoinInfo, now_ms: int) -> BegunHistory | None:
     """
-    Return the history that a quorum of this member's peers has begun without it, if any.
+    Return the history that a quorum of this member's peers has begun without it, and is still uploading.
 
-    This member may also have run without backups.  It then restores too old a state, but is refused: the
-    peers find their own uploads, and the members that do not are too few for a quorum.
+    This member may also have run without backups.  If the cluster was lost only just now, the member then
+    restores too old a state, but is refused: the peers find their own uploads, and the members that do not
+    are too few for a quorum.
     """
     for begun in source.histories:
         timelines = [one.timeline for one in begun.timelines]
         if _count_uploading_peers(timelines, membership) <= len(membership.members) // 2:
+            continue
+        if now_ms - max(one.last_activity_ms for one in begun.timelines) > SILENCE_MS_MAX:
             continue
         if source.standing_of(begun).state in (State.REPLACED, State.REJECTED):
             continue
