@@ -33,6 +33,14 @@ class BurstPhaseTests(MembershipScenario):
         self.assertEqual(len(burst.VALUE_SIZES), self.counts["burst_writes"])
 
     @extended
+    def test_learner_must_catch_up_too(self):
+        """The leader keeps files for a learner that is behind, which the final checks would call a leak."""
+        learner = self.join(self.add(learner=True))
+        self.isolate(learner)
+        self.assertIn("did not catch up", self.problems())
+        self.heal()
+
+    @extended
     def test_detects_a_member_without_a_window(self):
         self.patch(WindowLane, "fits", lambda lane, size, limit_bytes: True)
         self.assertIn("did not survive a burst", self.problems())

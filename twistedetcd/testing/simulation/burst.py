@@ -74,7 +74,7 @@ class BurstPhase:
             world.problem(machine.name, f"{len(lost)} writes did not survive a burst: {lost[0]}")
 
     def _are_members_level(self) -> bool:
-        assemblies = [machine.process and machine.process.assembly for machine in self._cluster.voters()]
+        assemblies = [machine.process and machine.process.assembly for machine in self._cluster.machines]
         return len({assembly and assembly.member.node.applied_index for assembly in assemblies}) == 1
 
     def _write(self, machine: Machine) -> tuple[list[CallOutcome], list[CallOutcome]]:
