@@ -137,6 +137,21 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
 
         self.assertEqual(["event", "other", "event", "other", "event"], asyncio.run(main()))
 
+    def test_poll_without_a_wait_gets_the_events_that_a_mirror_has_ready(self):
+        self.etcd_server.client.txn([], [txn.put(f"polled/{key}", "") for key in "abc"])
+
+        async def main():
+            async with self.client.mirror(*prefix("polled/")) as mirror:
+                events = aiter(mirror)
+                keys = [(await anext(events)).kv.key]
+                for _ in range(2):
+                    await asyncio.sleep(0.01)
+                    async with asyncio.timeout(0):
+                        keys.append((await anext(events)).kv.key)
+                return keys
+
+        self.assertEqual([b"polled/a", b"polled/b", b"polled/c"], asyncio.run(main()))
+
     def test_lock_is_released_if_its_task_is_cancelled_just_after_acquiring(self):
         lock = self.client.lock("L")
 
