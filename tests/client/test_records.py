@@ -57,6 +57,18 @@ class FrozenRecordsTests(SynchronousTestCase):
                 self.assert_same_lookups(expected, actual, keys[:3] + keys[-3:])
                 self.assertEqual(list(expected.items()), list(actual.items()))
 
+    def test_text_is_not_compared_with_bytes(self):
+        """``python -bb`` raises an error for that comparison."""
+
+        class Text(str):
+            __hash__ = str.__hash__
+
+            def __eq__(self, other):
+                raise BytesWarning
+
+        record = KeyValue()
+        self.assertIs(record, FrozenRecords({b"key": record})[Text("key")])
+
     def test_copy_offers_what_a_view_of_a_dictionary_does(self):
         records = {b"%d" % number: KeyValue(version=number) for number in range(9)}
         changes = {b"1": None, b"2": KeyValue(), b"new": KeyValue()}
