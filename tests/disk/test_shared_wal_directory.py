@@ -11,10 +11,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.disk.harness import CONFIG, DiskMember
 from tests.tiers import extended
 from twistedetcd.errors import MemberError
+from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
-from twistedetcd.files.wal_directory import CREATION_LOCK_FILE_NAME
+from twistedetcd.files.wal_directory import CREATION_LOCK_FILE_NAME, holding_creation_lock
+from twistedetcd.member_data.volume import DirectoryWatch
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.factory import SegmentsFactory
 
@@ -68,6 +70,15 @@ class SharedDirectoryTests(SynchronousTestCase):
         self.assertRaises(OSError, open_member, files, "first")
         failure.restore()
         self.assertTrue(open_member(files, "second").start().is_serving)
+
+    def test_lock_of_a_failed_creation_does_not_pass_for_data_that_has_arrived(self):
+        """An automatic restore that waits for free space checks that nothing else changes its directories."""
+        files = SimulatedFiles(Random(0))
+        config = replace(CONFIG, data_dir="/var/lib/first", wal_dir=WAL_DIR)
+        watch = DirectoryWatch(config, DataDirectory(config.data_dir, WAL_DIR, files))
+        with self.assertRaises(OSError), holding_creation_lock(files, WAL_DIR, lambda: False):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        self.assertFalse(watch.has_changed)
 
     def test_plugin_finds_no_name_that_could_be_its_own_in_a_new_directory(self):
         create, names = SegmentsFactory.create, []

@@ -30,8 +30,12 @@ Only the operator deletes them, because a plugin's files cannot be told from oth
 """
 WAL_BEFORE_RESTORE_NAME = ".wal-before-restore"
 """Keeps the old WAL that would have undone a restore, once the operator has moved it aside."""
-CREATION_LOCK_FILE_NAME = ".creating"
-"""Locked while a member creates a WAL in a separate directory.  Its dot tells a plugin to ignore it."""
+CREATION_LOCK_FILE_NAME = ".creating.tmp"
+"""
+Locked while a member creates a WAL in a separate directory.
+
+The dot tells a plugin to ignore it.  The suffix tells a waiting member that no data has arrived.
+"""
 _PARTIAL, _COMPLETE, _MOVING = ".new-wal-partial", ".new-wal-complete", ".new-wal-moving"
 
 
