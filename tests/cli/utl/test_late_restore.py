@@ -18,9 +18,9 @@ class BegunHistoryTests(SynchronousTestCase):
             Mock(timeline=Mock(cluster_id="c", member_id=member_id), last_activity_ms=LAST_UPLOAD_MS)
             for member_id in "12"
         ]
-        self.parent = Mock(timelines=[], records=[HistoryRecord("parent")])
+        self.parent = Mock(timelines=[Mock(timeline=Mock(id="ab"))], records=[HistoryRecord("parent")])
         self.begun = Mock(timelines=timelines, records=[HistoryRecord("begun", ancestor_ids=("parent",))])
-        self.source = Mock(histories=[self.begun, self.parent])
+        self.source = Mock(histories=[self.begun, self.parent], is_timeline_named=False)
         members = [Mock(id=member_id) for member_id in (1, 2, 3)]
         self.membership = Mock(cluster_id=0xC, members=members, local_member=members[2])
 
@@ -30,3 +30,8 @@ class BegunHistoryTests(SynchronousTestCase):
 
     def test_member_without_backups_restores_the_history_of_its_lost_peers(self):
         self.assertIsNone(find_begun_history(self.source, self.membership, LAST_UPLOAD_MS + 3 * MINUTE_MS))
+
+    def test_late_host_of_stopped_peers_is_told_which_timeline_they_have_restored(self):
+        find_begun_history(self.source, self.membership, LAST_UPLOAD_MS + 3 * MINUTE_MS)
+        [warning] = self.source.warn.call_args.args
+        self.assertIn("--timeline=ab", warning)

@@ -52,14 +52,22 @@ def find_begun_history(source: BackupSource, membership: JoinInfo, now_ms: int) 
         timelines = [one.timeline for one in begun.timelines]
         if _count_uploading_peers(timelines, membership) <= len(membership.members) // 2:
             continue
-        if now_ms - max(one.last_activity_ms for one in begun.timelines) > SILENCE_MS_MAX:
-            continue
         if source.standing_of(begun).state in (State.REPLACED, State.REJECTED):
             continue
         parent_ids = {record.ancestor_ids[0] for record in begun.records if record.ancestor_ids}
+        is_silent = now_ms - max(one.last_activity_ms for one in begun.timelines) > SILENCE_MS_MAX
         for parent in source.histories:
             if parent.has_snapshot and any(record.history_id in parent_ids for record in parent.records):
-                return BegunHistory(begun, parent)
+                if not is_silent:
+                    return BegunHistory(begun, parent)
+                # The target cannot show whether the peers are lost, or are stopped, or have another clock.
+                if not source.is_timeline_named:
+                    source.warn(
+                        "the other members have no recent uploads; if they were restored earlier and still "
+                        "have that data, they refuse this member unless you restore it with "
+                        f"--timeline={parent.timelines[0].timeline.id}"
+                    )
+                break
     return None
 
 
