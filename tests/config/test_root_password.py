@@ -123,6 +123,11 @@ class OpenPeerPortTests(SynchronousTestCase):
             for text in ("http://0.0.0.0:2380", "--peer-trusted-ca-file", PRIVATE_FLAG, PRIVATE_VARIABLE):
                 self.assertIn(text, message)
 
+    def test_refusal_names_the_keyword_argument_because_python_programs_ignore_the_variable(self) -> None:
+        config = Config.from_options(address="a:2380", peers="a:2380", root_password_file="p")
+        message = str(self.assertRaises(ConfigError, with_root_password, config))
+        self.assertIn("in Python, pass peer_network_is_private=True", message)
+
     def test_private_network_is_declared_in_every_way_and_also_beside_a_configuration_file(self) -> None:
         for config in (
             parsed(PRIVATE_FLAG),

@@ -157,7 +157,7 @@ class CertificateVerificationTests(ConfigErrorCase):
             self.assert_config_error(
                 [*flags, *urls],
                 "--client-cert-auth would not keep any client out, because no client URL uses TLS; "
-                "change --listen-client-urls to https, or remove --client-cert-auth",
+                "use https in --listen-client-urls and --advertise-client-urls, or remove --client-cert-auth",
             )
         for url in (
             "--listen-client-urls=https://127.0.0.1:1",

@@ -34,7 +34,8 @@ def with_root_password(config: Config) -> Config:
             f"the root password would protect nothing, because any process that reaches {open_urls[0]} can "
             "act as a member and read and change all data; use peer TLS (https peer URLs with "
             "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file), or, if only members can reach "
-            "that port, set --peer-network-is-private (ETCD_PEER_NETWORK_IS_PRIVATE=true)"
+            "that port, set --peer-network-is-private (ETCD_PEER_NETWORK_IS_PRIVATE=true); "
+            "in Python, pass peer_network_is_private=True instead"
         )
     if config.root_password or not path:
         return config
