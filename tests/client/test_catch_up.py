@@ -110,6 +110,24 @@ class CatchUpTests(ClusterMixin, SynchronousTestCase):
             self.result(mirror.catch_up(), 1)
             self.assertEqual(list(self.result(client.range(*keys)).kvs), list(mirror.records.values()))
 
+    def test_time_limit_begins_only_after_the_first_load(self):
+        load = Deferred()
+        call = self.client.channel.call
+
+        def delay_load(path, request, *rest):
+            if request.count_only or request.keys_only:
+                return call(path, request, *rest)
+            return load.addCallback(lambda _: call(path, request, *rest))
+
+        self.patch(self.client.channel, "call", delay_load)
+        self.mirror = self.client.mirror(*prefix("m/"))
+        catching_up = self.mirror.catch_up()
+        self.cluster.advance(2 * CATCH_UP_SECONDS)
+        self.assertNoResult(catching_up)
+        load.callback(None)
+        self.result(catching_up)
+        self.assert_current()
+
     def test_it_waits_for_a_slow_loop_which_misses_no_event(self):
         seen = []
 

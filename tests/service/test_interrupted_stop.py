@@ -63,6 +63,19 @@ class InterruptedStopTests(AutoCase):
         await etcd.stopService()
         await self.assert_closed_and_starts_again(etcd)
 
+    async def test_cancelling_a_stop_ends_the_wait_for_a_child_that_never_stops(self):
+        etcd = self.build_member(initial_cluster_state="new")
+        child = Service()
+        child.setServiceParent(etcd)
+        etcd.startService()
+        await self.assert_serves(etcd)
+        hanging = self.patch(child, "stopService", Deferred)
+        stopped = etcd.stopService()
+        stopped.cancel()
+        await stopped
+        hanging.restore()
+        await self.assert_closed_and_starts_again(etcd)
+
     def call_once(self, *calls):
         """Return a callback that makes the calls the first time, and a list that then has their results."""
         results = []

@@ -6,7 +6,7 @@ from tests.api.calls import FakeStream
 from tests.api.rpc.test_election import ELECTION
 from tests.api.rpc.test_lock import LOCK, STOPPED, QueueCase
 from twistedetcd.api.inprocess import LocalCalls
-from twistedetcd.errors import LeaderChangedError, StoppedError
+from twistedetcd.errors import Code, LeaderChangedError, StoppedError
 from twistedetcd.pb.v3election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 
@@ -193,6 +193,23 @@ class AbandonedCampaignTests(AbandonedCallRules, QueueCase):
     def value(self):
         response = self.call_and_wait(f"{ELECTION}Leader", LeaderRequest(name=b"n"), LeaderResponse)
         return response.kv.value
+
+    def test_campaign_whose_key_is_deleted_before_it_sets_a_new_value_is_not_elected(self):
+        self.join(LEASE)
+        txn, rewrite_delay = LocalCalls.txn, Deferred()
+
+        def delay_rewrite(local, request):
+            if request.failure:  # the transaction that joins the queue
+                return txn(local, request)
+            return rewrite_delay.addCallback(lambda _: txn(local, request))
+
+        self.patch(LocalCalls, "txn", delay_rewrite)
+        call = self.start(self.path, CampaignRequest(name=b"n", lease=LEASE, value=b"new"))
+        self.delete(b"n/1")
+        rewrite_delay.callback(None)
+        self.run_turns()
+        self.assertEqual((Code.UNKNOWN, "election: not leader"), call.status)
+        self.assertEqual([], self.keys())
 
     def test_abandoned_campaign_with_a_new_value_leaves_the_queue(self):
         self.join(RIVAL)

@@ -56,6 +56,24 @@ class RepeatedCancellationTests(ServerMixin, SynchronousTestCase):
         self.cancel_work_under_lock(self.hold, lambda holding: holding.cancel())
         self.assertTrue(self.holding.cancelled())
 
+    def test_cancellation_is_not_lost_while_work_cleans_up_after_its_lease_has_ended(self):
+        async def main():
+            async def work():
+                try:
+                    await lease.revoke()
+                    await asyncio.Event().wait()
+                finally:
+                    running.cancel()
+                    await asyncio.sleep(0)
+
+            async with aio.connect(self.etcd_server.url) as client:
+                lease = await client.lease(600)
+                running = asyncio.create_task(lease.during(work()))
+                await asyncio.wait([running])
+                self.assertTrue(running.cancelled())
+
+        asyncio.run(main())
+
     def test_serve_waits_for_its_member_in_a_cancelled_scope(self):
         import anyio
 
