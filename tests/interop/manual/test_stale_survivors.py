@@ -38,8 +38,7 @@ class StaleSurvivor(Operator):
         self.scratch = Path(self.mktemp()).absolute()
         self.target = self.scratch / "backups"
         self.target.mkdir(parents=True)
-        # The long interval keeps the writes out of the store until a clean stop.
-        flags = [*FAST_ELECTIONS, f"--backup-to={self.target}", "--backend-batch-interval=1h"]
+        flags = [*FAST_ELECTIONS, f"--backup-to={self.target}"]
         flags += ["--wal-dir=wal"] * self.has_wal_dirs
         self.members = self.create_cluster(flags=flags)
         self.members.start()
@@ -64,10 +63,20 @@ class StaleSurvivor(Operator):
         for name in OTHERS:
             shutil.rmtree(self.members[name].data)
 
+    @property
+    def survivor_store(self):
+        return self.members[SURVIVOR].data / "member/snap/db"
+
+    def kill_before_any_commit(self, name):
+        """No flag prevents all commits, because the members also commit when they compare their data."""
+        self.members.kill(name)
+        shutil.copyfile(self.scratch / "db", self.survivor_store)
+
     def fail_while_uploads_fail(self, end_survivor):
         """Return the last revisions that the backup and the survivor received."""
         self.write(SURVIVOR)
         self.members.stop(SURVIVOR)  # This commits some keys, because an empty store reports revision 0.
+        shutil.copyfile(self.survivor_store, self.scratch / "db")
         self.members.start(SURVIVOR)
         uploaded = self.write_and_back_up(SURVIVOR)
         unmounted = self.target.rename(self.scratch / "unmounted")
@@ -140,7 +149,7 @@ class StaleSurvivorTests(StaleSurvivor, ClusterCase):
         self.assert_recovery_reaches(received)
 
     def test_killed_survivor_is_newer_only_with_the_changes_in_its_wal(self):
-        uploaded, received = self.fail_while_uploads_fail(self.members.kill)
+        uploaded, received = self.fail_while_uploads_fail(self.kill_before_any_commit)
         self.assertEqual(uploaded, self.backup_revision())
         revision, output = self.survivor_status()
         self.assertLess(revision, uploaded)
@@ -154,7 +163,7 @@ class SeparateWALTests(StaleSurvivor, ClusterCase):
     has_wal_dirs = True
 
     def test_killed_survivor_shows_its_revision_after_a_start_without_a_quorum(self):
-        uploaded, received = self.fail_while_uploads_fail(self.members.kill)
+        uploaded, received = self.fail_while_uploads_fail(self.kill_before_any_commit)
         revision, output = self.survivor_status()
         self.assertLess(revision, uploaded)
         self.assertIn(quoted("no WAL"), output)
