@@ -1,5 +1,6 @@
 """Real processes with ``--initial-cluster-state=auto`` form, grow and heal without a command."""
 
+import asyncio
 import contextlib
 import json
 import re
@@ -21,7 +22,7 @@ from tests.interop.monitoring.test_warnings import VALUE, flip_bit
 from tests.interop.self_managing import AUTO, HEALING_SECONDS_MAX, eventually
 from tests.interop.servers import ENVIRONMENT, free_ports, wait_until
 from tests.tiers import if_long
-from twistedetcd import prefix, sync
+from twistedetcd import aio, prefix, sync
 from twistedetcd.errors import EtcdError, MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
@@ -88,6 +89,23 @@ class AutoClusterTests(ClusterCase):
             sync.serve(data_dir=self.mktemp(), address=other, peers=[seed], timeout=9),
         ):
             pass
+
+    @if_long
+    def test_learner_becomes_ready_once_it_is_promoted(self):
+        *seeds, other = (f"127.0.0.1:{port}" for port in free_ports(4))
+
+        async def main():
+            async with contextlib.AsyncExitStack() as members:
+
+                def start(address):
+                    member = aio.serve(data_dir=self.mktemp(), address=address, peers=seeds, timeout=120)
+                    return members.enter_async_context(member)
+
+                await asyncio.gather(*map(start, seeds))
+                joined = await start(other)
+                self.assertEqual(2, await joined.client.put("key", "value"))
+
+        asyncio.run(main())
 
     def test_seeds_form_a_cluster_over_mutual_tls(self):
         self.create_cluster(flags=[AUTO, *FAST_ELECTIONS]).start()
