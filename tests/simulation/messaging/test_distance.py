@@ -139,3 +139,11 @@ class CatchUpCostTests(SynchronousTestCase):
         self.assertIn("took 20.0 s", excess)
         cost.record(Packet(sender=1, to=2, lane=Lane.STREAM, kind="image part", body=bytes(10_000)))
         self.assertEqual([], cost.describe_excess(20.0, **link))
+
+    def test_each_packet_of_a_snapshot_is_allowed_its_round_trip(self):
+        cost = CatchUpCost(CatchUpLimits(), held_index=0)
+        for _ in range(100):
+            cost.record(Packet(sender=1, to=2, lane=Lane.STREAM, kind="image part", body=b"x"))
+        self.assertEqual([], cost.describe_excess(20.0, round_trip_seconds=0.1, bytes_per_second=1e6))
+        [excess] = cost.describe_excess(20.0, round_trip_seconds=0.01, bytes_per_second=1e6)
+        self.assertIn("took 20.0 s", excess)

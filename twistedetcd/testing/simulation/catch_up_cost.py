@@ -31,7 +31,7 @@ class CatchUpCost:
     def __init__(self, limits: CatchUpLimits, held_index: int) -> None:
         self._limits, self._held_index = limits, held_index
         self.snapshot_count, self.leader_count = 0, 1
-        self._snapshot_bytes = 0
+        self._snapshot_bytes = self._snapshot_packet_count = 0
         self._received_entry_bytes = 0
         self._lacked_bytes_by_index: dict[int, int] = {}
         self._terms: set[int] = set()
@@ -43,6 +43,7 @@ class CatchUpCost:
         self.snapshot_count += packet.kind == "image begins"
         if packet.kind.startswith("image"):
             self._snapshot_bytes += len(packet.body)
+            self._snapshot_packet_count += 1
         elif (message := packet.message) is not None and message.type is MessageType.APP:
             self._terms.add(message.term)
             for entry in message.entries:
@@ -64,9 +65,11 @@ class CatchUpCost:
             excess.append(
                 f"received {self._received_entry_bytes} bytes of entries, but lacked {lacked_bytes}"
             )
-        # Each window of entries also waits one round trip for its acknowledgement.
+        # Each window of entries, and each packet of a snapshot, also waits one round trip for its answer.
         link_seconds = (lacked_bytes + self._snapshot_bytes) / bytes_per_second
-        link_seconds += lacked_bytes / limits.window_bytes * round_trip_seconds
+        link_seconds += (
+            lacked_bytes / limits.window_bytes + self._snapshot_packet_count
+        ) * round_trip_seconds
         if seconds > FIXED_SECONDS + SECONDS_FACTOR * link_seconds:
             excess.append(
                 f"took {seconds:.1f} s to catch up on what its link carries in {link_seconds:.1f} s"
