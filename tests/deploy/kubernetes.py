@@ -125,7 +125,14 @@ class KubernetesCase(SandboxCase):
 
     def lose_pods(self, *names: str) -> None:
         """Delete pods with the shortest grace period, and wait until they are gone."""
-        self.kubectl("delete", "pod", "--now", *names)
+
+        def uids() -> set[str]:
+            return {pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names}
+
+        lost = uids()
+        # kubectl watches the name, so it waits forever if the pod is replaced before that watch begins.
+        self.kubectl("delete", "pod", "--now", "--wait=false", *names)
+        eventually(lambda: lost.isdisjoint(uids()), "the deletion of the pods")
 
     def lose_claims(self, *names: str) -> None:
         self.kubectl("delete", "pvc", "--wait=false", *(f"data-{name}" for name in names))
