@@ -110,12 +110,11 @@ is_unused() {
 }
 
 # Creates the environment, unless it works. Takes its Python, or looks for one.
-# PYTHON_ORIGIN is "file" if that Python is only the Makefile's default.
 step_venv() {
     if is_new_enough "$python"; then
         # Its creation may have been interrupted. If this fails too, the first installation says that pip is missing.
         "$python" -c 'import pip' 2>/dev/null || "$python" -m ensurepip >/dev/null || true
-        [ $# -gt 0 ] && [ "${PYTHON_ORIGIN-}" != file ] || return 0
+        [ $# -gt 0 ] || return 0
         [ "$("$1" --version 2>&1)" != "$("$python" --version)" ] || return 0
         is_unused || {
             echo "Keeping $VENV, which has packages for $("$python" --version). To use $1 instead, remove it." >&2
