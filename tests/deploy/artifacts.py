@@ -218,7 +218,9 @@ def package_mirror() -> Path:
                 package.rename(debs / package.name.replace("%", "_"))  # a web server would decode it
         (debs / "Packages").write_text(run(*with_tools(), "env", f"--chdir={debs}", "dpkg-scanpackages", "."))
 
-        download = (sys.executable, "-m", "pip", "download", f"--dest={directory / 'python'}")
+        # The wheels must fit the image's Python, which is Debian's, whichever Python runs the tests.
+        pip = (sys.executable, "-m", "pip", "--python=/usr/bin/python3")
+        download = (*pip, "download", f"--dest={directory / 'python'}")
         run(*download, f"--constraint={ROOT / 'constraints.txt'}", f"{ROOT}[{extras}]", "setuptools")
 
     return cached("mirror", (packages, extras, digest([Path("constraints.txt"), Path("setup.cfg")])), build)
