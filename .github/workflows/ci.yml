@@ -13,7 +13,6 @@ permissions:
 
 # The Linux jobs run as root in Debian containers, so that make can install the packages that the tests need.
 env:
-  PYTHON: python3
   # The checkout belongs to another user, and the tests read its history.
   GIT_CONFIG_COUNT: "1"
   GIT_CONFIG_KEY_0: safe.directory
@@ -27,7 +26,7 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
         tests: [interop, others] # each takes about half of the time
         include:
-          - python: "3.14"
+          - python: "3.15"
             etcd: "3.6.17" # the other jobs use the 3.5.1 of the interop extra
     env:
       RAFT_VECTORS: /tmp/raft-vectors
@@ -68,7 +67,7 @@ jobs:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 45
     container:
-      image: python:3.14-bookworm
+      image: python:3.15-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -81,7 +80,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: make test SAMPLES=1
 
   # What a user gets from `pip install` on the newest Python. Any library's release can break it, so it blocks no change.
@@ -99,7 +98,7 @@ jobs:
   docs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
-    container: python:3.11-bookworm
+    container: python:3.15-bookworm
     steps:
       - uses: actions/checkout@v5
       - run: make docs
@@ -107,7 +106,7 @@ jobs:
   dist:
     runs-on: ubuntu-latest
     timeout-minutes: 20
-    container: python:3.11-bookworm
+    container: python:3.15-bookworm
     steps:
       - uses: actions/checkout@v5
       - run: make dist
@@ -125,7 +124,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged # the image tests create namespaces and mounts
     steps:
       - uses: actions/checkout@v5

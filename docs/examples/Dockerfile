@@ -1,7 +1,8 @@
 # docker build -t twistedetcd -f docs/examples/Dockerfile .
 # docker run -v etcd:/var/lib/etcd -p 2379:2379 twistedetcd
 # A minimal example; deploy/Dockerfile builds an image that replaces etcd's. Prefer that one.
-FROM python:3.11-slim
+# BTrees has no wheel for Python 3.15, and the slim images have no compiler.
+FROM python:3.14-slim
 COPY . /usr/src/twistedetcd
 RUN pip install --no-cache-dir /usr/src/twistedetcd \
     && useradd --system --create-home --home-dir /var/lib/etcd etcd
