@@ -95,6 +95,14 @@ def stop_load() -> list[Step]:
 
 
 class NewCaTests(ShellCase):
+    def test_certificates_of_the_first_and_the_next_ca_pass_strict_verification(self) -> None:
+        """Since Python 3.13, a default ``ssl`` context verifies strictly, and so does urllib3."""
+        *create, _, _, _, _, _ = commands_of("auto-cluster.md", "Setting up")
+        *replace, _, _, _, _, _, _ = commands_of("tls.md", "Replacing the CA")
+        *renew, _, _ = commands_of("tls.md", "Renewing the certificates")
+        verify = "openssl verify -x509_strict -CAfile ca.pem m1.pem m2.pem m3.pem root.pem"
+        self.check(quiet(*create, verify, *replace, *renew, verify))
+
     def test_repeating_the_first_step_overwrites_no_ca(self) -> None:
         *create, _, _, _, _, _, _ = commands_of("tls.md", "Replacing the CA")
         steps = quiet("echo certificate > ca.pem; echo key > ca.key", *create)
