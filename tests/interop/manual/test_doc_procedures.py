@@ -235,11 +235,12 @@ class ProcedureTests(ShellCase):
 
     def test_readme_runs_tests_and_conformance_suites_with_trial_and_pytest(self) -> None:
         [suite] = [one for one in programs("../README.md") if "BackendKit" in one]
-        self.assertEqual(["trial ./test_mine.py", "trial twistedetcd"], readme_commands("trial "))
+        commands = [*readme_commands("python -m twisted.trial "), *readme_commands("trial ")]
+        self.assertEqual(["python -m twisted.trial test_mine", "trial twistedetcd"], commands)
         self.check(
             [
                 save("test_mine.py", suite),
-                *quiet(*(f"{one} | grep 'PASSED (.*successes=[1-9]'" for one in readme_commands("trial "))),
+                *quiet(*(f"{one} | grep 'PASSED (.*successes=[1-9]'" for one in commands)),
                 *quiet("trial tests.raft.test_values | grep 'PASSED (successes=[1-9]'"),
                 *quiet(
                     f"pytest -p no:cacheprovider --basetemp=temp '{DOCS.parent}/tests/raft/test_vectors.py'"
