@@ -18,7 +18,14 @@ from tests.tiers import if_long
 from twistedetcd.testing.server import ServerMixin
 
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all()\n"
-EVENTLET = "import eventlet; eventlet.monkey_patch()\n"
+EVENTLET = dedent("""
+    import contextlib, io, eventlet
+
+    with contextlib.redirect_stderr(io.StringIO()) as report:
+        eventlet.monkey_patch()
+    # On Python 3.15, eventlet reports one lock of `threading` itself, even in an empty program.
+    assert all(line.startswith("1 RLock(s)") for line in report.getvalue().splitlines()), report.getvalue()
+""")
 IMPORT = "import sys; from twistedetcd import errors, sync\n"
 CONNECT = "client = sync.connect(sys.argv[1].replace('127.0.0.1', 'localhost')); client.get('a')\n"
 OLD_THREADS = "import logging, sys; sys.unraisablehook = lambda error: None; logging.disable()\n"
