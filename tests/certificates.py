@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 BOTH = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 CLIENT_ONLY = BOTH[:1]
 SERVER_ONLY = BOTH[1:]
+SIGNS_CERTIFICATES_AND_CRLS = x509.KeyUsage(*[False] * 5, True, True, False, False)
 
 
 class Authority:
@@ -26,10 +27,16 @@ class Authority:
         directory: Holds its files and those that it issues; created if missing.
         name: Its common name, which must be unique within the directory.
         parent: The CA that signs this one, whose certificate is then appended to those that it issues.
+        has_key_ids: Whether its certificate and those that it issues have key identifiers.
+            Since Python 3.13, a default ``ssl`` context rejects a chain without them.
     """
 
     def __init__(
-        self, directory: str | Path, name: str = "authority", parent: Authority | None = None
+        self,
+        directory: str | Path,
+        name: str = "authority",
+        parent: Authority | None = None,
+        has_key_ids: bool = True,
     ) -> None:
         self.directory = Path(directory).absolute()
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -37,16 +44,21 @@ class Authority:
         self._name = _name(name)
         self._revoked: list[int] = []
         self._is_root = parent is None
+        self._has_key_ids = has_key_ids
         signer = parent or self
         now = datetime.now(UTC)
-        self.certificate = (
+        builder = (
             x509.CertificateBuilder(signer._name, self._name, self._key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - timedelta(days=3650))
             .not_valid_after(now + timedelta(days=3650))
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(signer._key, SHA256())
+            .add_extension(SIGNS_CERTIFICATES_AND_CRLS, critical=True)
         )
+        if has_key_ids:
+            key_id = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
+            builder = builder.add_extension(key_id, False)
+        self.certificate = signer._sign(builder)
         self.ca_file = str(self.directory / f"{name}.pem")
         Path(self.ca_file).write_bytes(self.certificate.public_bytes(Encoding.PEM))
 
@@ -85,7 +97,7 @@ class Authority:
             builder = builder.add_extension(x509.SubjectAlternativeName(list(map(_host, hosts))), False)
         if usages:
             builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
-        certificate = builder.sign(self._key, SHA256())
+        certificate = self._sign(builder)
         cert_file, key_file = self.directory / f"{name}.crt", self.directory / f"{name}.key"
         chain = [certificate] if self._is_root else [certificate, self.certificate]
         cert_file.write_bytes(b"".join(one.public_bytes(Encoding.PEM) for one in chain))
@@ -110,6 +122,12 @@ class Authority:
         path = self.directory / "revoked.crl"
         path.write_bytes(builder.sign(self._key, SHA256()).public_bytes(encoding))
         return str(path)
+
+    def _sign(self, builder: x509.CertificateBuilder) -> x509.Certificate:
+        if self._has_key_ids:
+            key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+            builder = builder.add_extension(key_id, False)
+        return builder.sign(self._key, SHA256())
 
 
 def _name(common_name: str) -> x509.Name:

@@ -60,7 +60,6 @@ class SecureCluster(Members):
         super().__init__(directory, client_tls=True, **options)
         self._user_credentials = self._issue_credentials(USER)
         self._https = ssl.create_default_context(cafile=self.authority.ca_file)
-        self._https.verify_flags &= ~ssl.VERIFY_X509_STRICT  # The test CA has no key identifier.
         # The JSON API rejects a certificate with a common name.
         self._https.load_cert_chain(*self.authority.issue("anonymous", cn=""))
 

@@ -141,7 +141,6 @@ class UnixPeerTests(ClusterCase):
         members = self.members
         members.start()
         context = ssl.create_default_context(cafile=members.authority.ca_file)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # The test CA sets no key identifiers.
         context.load_cert_chain(*Authority(self.mktemp(), "other").issue("m2", ["m2"]))
         with socket.socket(socket.AF_UNIX) as plain:
             plain.settimeout(60)

@@ -38,8 +38,12 @@ class SameNameTests(SynchronousTestCase):
     """Each case runs in both directions, with both TLS versions and both orders of the CA file."""
 
     def setUp(self):
-        self.old, self.new = Authority(self.mktemp(), "ca"), Authority(self.mktemp(), "ca")
+        self.old, self.new = self.authority("ca"), self.authority("ca")
         self.own = self.old.issue("own", HOSTS)
+
+    def authority(self, name, parent=None):
+        """With key identifiers, OpenSSL would find the right CA by itself."""
+        return Authority(self.mktemp(), name, parent, has_key_ids=False)
 
     def outcomes(self, pair, roles=("client", "server"), **rules):
         """Return whether data is exchanged with a peer that presents ``pair``, for all combinations."""
@@ -68,7 +72,7 @@ class SameNameTests(SynchronousTestCase):
 
     def test_certificate_from_either_same_named_ca_is_accepted(self):
         """It may be issued directly or through an intermediate."""
-        for ca in (self.old, self.new, Authority(self.mktemp(), "middle", self.new)):
+        for ca in (self.old, self.new, self.authority("middle", self.new)):
             self.assertEqual({True}, self.outcomes(ca.issue("a", HOSTS)))
 
     def test_expired_ca_does_not_affect_its_same_named_successor(self):
@@ -82,7 +86,7 @@ class SameNameTests(SynchronousTestCase):
             self.assert_rejected(pair, roles=[other])
 
     def test_issuer_that_is_invalid_or_violates_constraints_is_rejected(self):
-        middle = Authority(self.mktemp(), "middle", self.new)
+        middle = self.authority("middle", self.new)
         for issuer in (middle, self.new):
             for defect in (
                 {"is_ca": False},
@@ -96,10 +100,10 @@ class SameNameTests(SynchronousTestCase):
 
     def test_path_length_limit_of_the_issuing_ca_applies(self):
         reissue(self.new, path_length=0)
-        self.assert_rejected(Authority(self.mktemp(), "middle", self.new).issue("a", HOSTS))
+        self.assert_rejected(self.authority("middle", self.new).issue("a", HOSTS))
 
     def test_ca_or_intermediate_with_a_weak_key_is_rejected(self):
-        for issuer in (Authority(self.mktemp(), "middle", self.new), self.new):
+        for issuer in (self.authority("middle", self.new), self.new):
             issuer._key = rsa.generate_private_key(65537, 1024)
             reissue(issuer, self.new)
             pair = issuer.issue("a", HOSTS)
@@ -111,7 +115,7 @@ class SameNameTests(SynchronousTestCase):
         self.assert_rejected(self.new.issue("a", HOSTS, begins_in_days=1))
 
     def test_revocation_by_another_issuer_applies_only_to_presented_certificates(self):
-        middle = Authority(self.mktemp(), "middle", self.new)
+        middle = self.authority("middle", self.new)
         pair = middle.issue("a", HOSTS)
         for path in (pair[0], middle.ca_file, self.new.ca_file, self.old.ca_file):
             lists = Authority(self.mktemp())
@@ -128,7 +132,7 @@ class SameNameTests(SynchronousTestCase):
 
     def test_untrusted_ca_with_the_same_name_is_rejected(self):
         """It does not matter which certificates accompany the peer's."""
-        third = Authority(self.mktemp(), "ca")
+        third = self.authority("ca")
         for extra in ([], [third.ca_file], [self.new.ca_file], [self.own[0], third.ca_file]):
             pair = third.issue("a", HOSTS)
             Path(pair[0]).write_text("".join(Path(path).read_text() for path in (pair[0], *extra)))

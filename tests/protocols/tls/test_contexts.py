@@ -211,7 +211,7 @@ class RefusedClientTests(TLSCase):
         self.assert_client_rejected(unknown_ca_error("CN=stranger"), self.client(other.issue("stranger")))
 
     def test_client_certificate_from_a_same_named_untrusted_ca_is_rejected(self) -> None:
-        other = Authority(self.mktemp())
+        other = Authority(self.mktemp(), has_key_ids=False)
         self.assert_client_rejected(unknown_ca_error("CN=stranger"), self.client(other.issue("stranger")))
 
     def test_expired_client_certificate_is_rejected(self) -> None:
