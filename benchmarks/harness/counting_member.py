@@ -17,7 +17,11 @@ from typing import Any, NamedTuple
 
 
 class Counts(NamedTuple):
-    """The raft messages that a member has sent, its reactor turns, and that thread's Python calls."""
+    """
+    The raft messages that a member has sent, its reactor turns, and its Python calls.
+
+    Python 3.11 counts only the calls of the reactor thread, so compare members on the same Python.
+    """
 
     messages: int
     turns: int
@@ -53,7 +57,7 @@ def install(path: Path) -> None:
     owner: Any = reactor
     sender: Any = MessageSender
     owner._poller = poller = CountingPoller(owner._poller)
-    profile, send, message_count = cProfile.Profile(builtins=False, subcalls=False), sender.send, 0
+    profile, send, message_count = cProfile.Profile(), sender.send, 0
 
     def counting_send(self: object, messages: Sequence[object]) -> None:
         nonlocal message_count
@@ -67,7 +71,8 @@ def install(path: Path) -> None:
         partial = path.with_suffix(".partial")
         partial.write_text(json.dumps(Counts(message_count, poller.turn_count, calls)))
         partial.replace(path)
-        profile.enable()  # not before the first signal, because it would slow the start
+        # Not before the first signal, because it would slow the start.
+        profile.enable(subcalls=False, builtins=False)
 
     sender.send = counting_send
     signal.signal(signal.SIGUSR2, report)

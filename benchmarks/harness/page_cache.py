@@ -7,7 +7,7 @@ import errno
 import os
 from pathlib import Path
 
-_PROCESS_MADVISE, _MADV_PAGEOUT = 440, 21  # Linux 5.10, on x86-64 and ARM
+_PIDFD_OPEN, _PROCESS_MADVISE, _MADV_PAGEOUT = 434, 440, 21  # Linux 5.10, on x86-64 and ARM
 _STEP_BYTES = 1 << 24
 
 
@@ -31,7 +31,10 @@ def evict(store: Path, pid: int) -> None:
 
 
 def _page_out(pid: int, start: int, end: int) -> None:
-    syscall, process = ctypes.CDLL(None, use_errno=True).syscall, os.pidfd_open(pid)
+    syscall = ctypes.CDLL(None, use_errno=True).syscall
+    # Pythons that are built for old kernels, such as conda-forge's, have no os.pidfd_open.
+    if (process := syscall(_PIDFD_OPEN, pid, 0)) < 0:
+        raise OSError(code := ctypes.get_errno(), os.strerror(code))
     try:
         for address in range(start, end, _STEP_BYTES):
             extent = (ctypes.c_size_t * 2)(address, min(_STEP_BYTES, end - address))
