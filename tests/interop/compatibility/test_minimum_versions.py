@@ -8,6 +8,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 from packaging.requirements import Requirement
+from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
@@ -16,6 +17,8 @@ from tests.interop.servers import our_server, run, wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import DefragmentRequest, PutRequest, RangeRequest
 
+OLDEST_PYTHON = "3.11"
+"""The lowest library versions have no wheels for the newer Pythons, and do not build there."""
 DEFRAGMENTATION_COUNT = 1000
 MAIN = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from twistedetcd.tap import main; main()"
 
@@ -27,7 +30,7 @@ def minimum_versions():
     lines = setup["options"]["install_requires"] + setup["options.extras_require"]["tracing"]
     pins = []
     for requirement in map(Requirement, filter(None, lines.splitlines())):
-        if requirement.marker is None or requirement.marker.evaluate():
+        if requirement.marker is None or requirement.marker.evaluate({"python_version": OLDEST_PYTHON}):
             requirement.marker = None
             pins.append(str(requirement).replace(">=", "=="))
     return pins
@@ -38,12 +41,16 @@ class MinimumVersionTests(ClusterCase):
 
     def install_minimum_versions(self):
         """Return the command that runs a member of this checkout on those versions."""
+        if not (oldest := shutil.which(f"python{OLDEST_PYTHON}")):
+            raise SkipTest(f"needs python{OLDEST_PYTHON} on PATH")
         environment = Path(self.mktemp()).absolute()
-        run(sys.executable, "-m", "venv", str(environment))
+        # Debian's Python cannot install pip without a further package.
+        run(oldest, "-I", "-m", "venv", "--without-pip", str(environment))
         self.addCleanup(shutil.rmtree, environment)
         python = str(environment / "bin" / "python")
-        # Isolated, because trial's workers have a PYTHONPATH in which pip would find the dependencies.
-        run(python, "-I", "-m", "pip", "install", "--quiet", "--no-compile", *minimum_versions())
+        # Trial's workers have a PYTHONPATH in which pip would find the dependencies.
+        pip = ("env", "-u", "PYTHONPATH", sys.executable, "-m", "pip", f"--python={python}")
+        run(*pip, "install", "--quiet", "--no-compile", *minimum_versions())
         return [python, "-I", "-c", MAIN]
 
     @if_long
