@@ -106,6 +106,7 @@ def install():
             vars(module).pop(name, None)
     # These modules have already decided to use some of the removed names.
     selectors.DefaultSelector = selectors.PollSelector
+    os.process_cpu_count = os.cpu_count
     shutil._USE_CP_COPY_FILE_RANGE = tempfile._O_TMPFILE_WORKS = False
     shutil._copyxattr = lambda *arguments, **keywords: None
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=fcntl_with_full_sync)
