@@ -81,8 +81,7 @@ class RefreshTests(SingleMemberCase):
         self.expect_text("Measured at")
         self.page.route("**/inspect/overview", lambda route: route.abort())
         expect(self.page.locator("#banner")).to_contain_text("Disconnected")
-        self.enable_auth()
-        self.click("Refresh")
+        self.enable_auth()  # the view reads the load by client every second
         self.expect_text("This cluster requires authentication")
         expect(self.page.locator("#banner")).to_be_empty()
 
