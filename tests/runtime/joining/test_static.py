@@ -16,6 +16,7 @@ from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
 from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.peers.rafthttp.headers import ORIGIN_HEADER
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
 from twistedetcd.runtime.joining.static import first_start_needs_network, prepare_first_start
 from twistedetcd.testing.simulated_files import SimulatedFiles
@@ -107,6 +108,20 @@ class BootstrapTests(FirstStartCase):
             f"member {number:x} has already been bootstrapped",
             self.startup_error(config("a"), {f"{URLS['c']}/members": [member_json("a", number)]}),
         )
+
+    def respond_as_b(self, origin: str, token: str = "etcd-cluster") -> dict[str, HTTPResponse]:
+        members = [member_json("b", member_id((URLS["b"],), token))]
+        headers = {"x-etcd-cluster-id": f"{CLUSTER_ID:x}", ORIGIN_HEADER: origin}
+        return {f"{URLS['b']}/members": HTTPResponse(json.dumps(members).encode(), headers)}
+
+    def test_bootstrap_is_refused_beside_a_restored_or_recovered_member(self) -> None:
+        for origin in (f"restored-{1:032x}", f"recovered-{1:016x}"):
+            error = self.startup_error(config("a"), self.respond_as_b(origin))
+            self.assertIn(f"the member at {URLS['b']} was restored or recovered", error)
+
+    def test_bootstrap_proceeds_beside_a_formed_member_or_a_restored_one_with_another_token(self) -> None:
+        for peer in (self.respond_as_b(f"formed-{1:032x}"), self.respond_as_b(f"restored-{1:032x}", "old")):
+            self.assertIsNone(self.prepare_first_start(config("a"), peer))
 
     def test_peer_of_another_cluster_causes_only_a_warning(self) -> None:
         others = {f"{URLS['b']}/members": [member_json("b", 2)]}

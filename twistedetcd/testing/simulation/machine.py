@@ -85,6 +85,7 @@ class Machine:
         self._fetch_join_info = entrance
         self.config = config
         self.name = config.name
+        self.url = config.initial_advertise_peer_urls[0]
         self.sync_in_thread = sync_in_thread
         initial_member_id = member_id(config.initial_advertise_peer_urls, config.initial_cluster_token)
         self.member_id = initial_member_id if number is None else number
@@ -174,6 +175,14 @@ class Machine:
             self.process.end()
             self.process = None
         self.files = self._install_disk_hooks(self.files.crashed(chance))
+
+    def wipe(self) -> None:
+        """Crash the machine, and replace its disk with an empty one."""
+        self.crash()
+        self.note("loses its disk")
+        self.files = self._install_disk_hooks(
+            SimulatedFiles(self.world.random(f"disk {self.start_count} {self.name}"))
+        )
 
     def kill(self) -> None:
         """Kill the member process. Its writes survive, but the page cache may be evicted."""
