@@ -441,6 +441,9 @@ def decode_snapshot_record(data: bytes) -> SnapshotRecord:
     return SnapshotRecord(record.index, record.term, state)
 
 
+_RESTORE_ID_TAG = varint(1000 << 3 | 2)  # field 1000, far from those that etcd may add
+
+
 class Metadata(NamedTuple):
     """The IDs of the member and cluster that own a WAL, repeated in every segment."""
 
@@ -448,9 +451,10 @@ class Metadata(NamedTuple):
     cluster_id: int
 
 
-def encode_metadata(metadata: Metadata) -> bytes:
-    """Encode a WAL metadata record."""
-    return etcdserver_pb2.Metadata(NodeID=metadata.node_id, ClusterID=metadata.cluster_id).SerializeToString()
+def encode_metadata(metadata: Metadata, restore_id: bytes = b"") -> bytes:
+    """Encode a WAL metadata record.  ``restore_id`` goes into a field that every parser skips."""
+    ids = etcdserver_pb2.Metadata(NodeID=metadata.node_id, ClusterID=metadata.cluster_id).SerializeToString()
+    return ids + _encode_delimited_field(_RESTORE_ID_TAG, restore_id) if restore_id else ids
 
 
 def decode_metadata(data: bytes) -> Metadata:

@@ -352,8 +352,8 @@ class StaleDefaultWALTests(DiskCase):
         member.disk.snapshots.save(Snapshot(mark.index, mark.term, mark.conf_state, b"data"))
         self.crash()
 
-    def test_member_starts_without_reading_the_stale_wal(self) -> None:
-        self.patch(old_wal, "claiming_wals", unused := mock.Mock())
+    def test_member_starts_without_scanning_the_stale_wal(self) -> None:
+        self.patch(old_wal, "read_snapshots", unused := mock.Mock())
         self.run_and_crash(30, config=self.config)
         self.start(config=self.config)
         unused.assert_not_called()

@@ -38,7 +38,6 @@ from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.store_copy import read_in_batches
-from twistedetcd.wire import Metadata
 
 
 def offline_wal_options() -> LogOptions:
@@ -92,10 +91,10 @@ class StagedDataDirectory:
         return backend
 
     def write_wal(
-        self, identity: Metadata, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
+        self, metadata: bytes, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
     ) -> None:
         """Write the WAL and the raft snapshot; see `twistedetcd.member_data.new_cluster.write_wal`."""
-        write_wal(self.wal, identity, state, snapshot, entries)
+        write_wal(self.wal, metadata, state, snapshot, entries)
 
 
 @contextmanager
