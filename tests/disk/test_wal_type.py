@@ -98,13 +98,17 @@ class WALTypeTests(PluginCase):
         self.start_with("inverted")
         self.assertIn("set wal to inverted (flag or config file)", self.refusal("segments"))
 
-    def test_plugin_that_only_observes_the_segments_can_be_added_and_removed(self):
-        """For example, after a restore without ``--wal``."""
-        self.installed["observing"] = ObservingFactory(self.installed["segments"])
+    def test_plugin_that_accepts_recorded_segments_is_refused_until_the_conversion_that_it_names(self):
+        """Nothing shows whether the plugin only observes the entries, or would decode the plain ones."""
         self.record.write_text("segments")
-        self.assertEqual(ENTRIES, self.start_with("observing"))
-        self.assertFalse(self.record.exists(), "another plugin may have encoded new entries")
-        self.assertEqual(ENTRIES, self.start_with("segments"))
+        self.assertIn("twistedetcdutl convert --wal=inverted", self.refusal("inverted"))
+        self.convert("inverted")
+        self.assertEqual(ENTRIES, self.start_with("inverted"))
+
+    def test_plugin_that_only_observes_can_be_added_to_segments_without_a_record_and_removed(self):
+        self.installed["observing"] = ObservingFactory(self.installed["segments"])
+        for name in "observing", "observing", "segments":
+            self.assertEqual(ENTRIES, self.start_with(name))
 
     def test_conversion_does_not_end_the_excuse_for_a_compaction_that_an_early_release_continued(self):
         del self.installed["inverted"]
