@@ -3,7 +3,7 @@
 import sys
 from functools import partial
 
-from tests.platforms import arm64, cluster, macos, pythons
+from tests.platforms import arm64, cluster, file_systems, macos, pythons
 from tests.platforms.runner import Platform, main
 
 PLATFORMS = (
@@ -14,6 +14,8 @@ PLATFORMS = (
     Platform("python3.13", "real", partial(pythons.check_readme, version="3.13", is_unprivileged=True)),
     Platform("python3.14", "real", partial(pythons.check_readme, version="3.14")),
     Platform("python3.15", "real", partial(pythons.check_readme, version="3.15")),
+    Platform("btrfs", "real", partial(file_systems.check_purges, kind="btrfs")),
+    Platform("xfs", "real", partial(file_systems.check_purges, kind="xfs")),
     Platform("macos", "imitated", macos.check_readme),
     Platform("arm64", "emulated", arm64.check_conformance),
     Platform("cluster", "mixed", cluster.check_three_platforms),

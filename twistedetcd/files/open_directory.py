@@ -52,6 +52,12 @@ class OpenDirectory:
             and self.contains(self._last_found_name)
         ):
             return True
-        names = self._files.list(self.path) if self._descriptor is None else os.listdir(self._descriptor)
-        self._last_found_name = max(filter(is_wanted, names), default="")
+        self._last_found_name = max(filter(is_wanted, self._list()), default="")
         return bool(self._last_found_name)
+
+    def _list(self) -> list[str]:
+        if self._descriptor is None:
+            return list(self._files.list(self.path))
+        # A listing may omit what was created since the last rewind, as on btrfs.  Python rewinds only after.
+        os.lseek(self._descriptor, 0, os.SEEK_SET)
+        return os.listdir(self._descriptor)
