@@ -111,6 +111,10 @@ is_unused() {
 
 # Creates the environment, unless it works. Takes its Python, or looks for one.
 step_venv() {
+    # If pyenv lacks the Python of .python-version, it runs no Python here. Its choice outside the checkout will do.
+    if has pyenv && ! pyenv version-name >/dev/null 2>&1; then
+        PYENV_VERSION=$(cd / && pyenv version-name) && export PYENV_VERSION
+    fi
     if is_new_enough "$python"; then
         # Its creation may have been interrupted. If this fails too, the first installation says that pip is missing.
         "$python" -c 'import pip' 2>/dev/null || "$python" -m ensurepip >/dev/null || true

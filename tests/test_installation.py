@@ -194,6 +194,12 @@ class InterpreterTests(ScriptCase):
         self.fake_interpreter("python3.12", 12)
         self.assert_uses(12)
 
+    def test_pyenv_without_the_python_of_the_checkout_falls_back_to_its_global_one(self):
+        self.fake_interpreter("global", 13)
+        self.fake("pyenv", '[ "$PWD" = / ] && echo 3.13')
+        self.fake("python3", '[ "$PYENV_VERSION" = 3.13 ] && exec global "$@"')
+        self.assert_uses(13)
+
     def test_python3_without_ensurepip_is_replaced_too(self):
         self.fake_interpreter("python3", 12, has_ensurepip=False)
         self.fake_interpreter("python3.11", 11)
