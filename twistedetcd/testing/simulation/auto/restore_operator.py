@@ -44,6 +44,7 @@ class RestoreOperator:
 
     Attributes:
         waits: The last text of each reason to wait that was logged since the operator has acted.
+        was_asked_for_flag: Whether a waiting seed has advised ``--restore-if-empty``.
         wanted_point: The value that all seeds should have.
         wanted_cluster_id: Whose history to keep, if there are several.
         key_file: The operator's own copy of the keys.
@@ -52,6 +53,7 @@ class RestoreOperator:
 
     def __init__(self) -> None:
         self.waits: dict[Reason, str] = {}
+        self.was_asked_for_flag = False
         self.wanted_point, self.wanted_cluster_id = LATEST, 0
         self.key_file = ""
         self.other_site: Site | None = None
@@ -59,6 +61,8 @@ class RestoreOperator:
     def __call__(self, event: LogEvent) -> None:
         if "goal" in event and (reason := recognize_cause(event["reason"])):
             self.waits[reason] = event["reason"]
+        elif "goal" in event and "restart the seeds with --restore-if-empty" in event["reason"]:
+            self.was_asked_for_flag = True
 
     def follow_advice(self, site: Site, text: str) -> None:
         """Do what a waiting member of a site has logged."""

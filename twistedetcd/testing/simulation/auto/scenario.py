@@ -33,6 +33,8 @@ from twistedetcd.testing.simulation.world import World
 FORMING_FAULTS = ("crash", "away", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
 FORMING_SECONDS_MAX = 25.0
 WRITE_INTERVAL_SECONDS = 0.5
+MISSING_FLAG_PROBABILITY = 0.25
+"""The share of the runs with backups that lack ``--restore-if-empty`` until after their first total loss."""
 SLOW_HEARTBEATS = ("--heartbeat-interval=500", "--election-timeout=2500")
 
 
@@ -150,6 +152,8 @@ class RestoringSimulation(AutoSimulation):
         flags = (*RESTORE_FLAGS, *key_flags, f"--backup-interval={interval}", "--backup-keep=2")
         super().__init__(seed, members, kinds, transcript, flags if kinds else (*flags, *SLOW_HEARTBEATS))
         self._site = Site(self.cluster, has_wrong_clocks=self._random.random() < 0.5)
+        if World(seed).random("missing flag").random() < MISSING_FLAG_PROBABILITY:
+            self._site.request_point("")
 
     def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
         if self._has_faults:

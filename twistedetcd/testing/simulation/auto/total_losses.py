@@ -4,6 +4,7 @@ A self-managing cluster with backups and ``--restore-if-empty`` loses all its vo
 - Every restore is exact; see `restore_checks`.
 - A restore waits only for the reason that the disaster gives it, so an ordinary one never waits.  Once the
   operator has followed the logged advice, the cluster returns.
+- Seeds that lack the flag form no empty cluster.  They ask for the flag, and restore once any of them has it.
 - The rehearsal of a healthy cluster predicts whether its total loss waits, and why.
 - A member with a key uploads no plain data, and no member deletes a file whose key it lacks.  Some seeds
   encrypt from the start, and some end with one of `KEY_CHANGES`.
@@ -66,6 +67,8 @@ class TotalLosses:
         globalLogPublisher.addObserver(self._operator)
         try:
             self._serve()
+            if not self._site.machines[0].config.restore_if_empty:
+                self._lose_without_flag()
             DISASTERS[name](self)
             if self._random.random() < FINAL_LOSS_PROBABILITY:
                 self._name = "afterwards"
@@ -132,6 +135,23 @@ class TotalLosses:
         self._require_return(required)
 
     # The disasters.
+
+    def _lose_without_flag(self) -> None:
+        """Lose a cluster that lacks the flag, and give the flag to some seeds once they have asked for it."""
+        site, name, self._name = self._site, self._name, "missing_flag"
+        site.lose_volumes()
+        self._wait_until(lambda: self._operator.was_asked_for_flag or site.is_serving, "a seed gave advice")
+        self._world.clock.advance(self._random.uniform(0.0, 2 * QUIET_SECONDS))
+        if site.is_serving:
+            raise _FailedError("the seeds serve, although none can restore")
+        for machine in self._random.sample(site.seeds, self._random.randint(1, len(site.seeds))):
+            site.request_point(LATEST, [machine])
+            machine.kill()
+        self._require_return()
+        site.request_point(LATEST)
+        site.restart()
+        self._serve()
+        self._name = name
 
     def cut_power(self) -> None:
         """Cut the first seed's power at some steps of its restore."""
