@@ -205,7 +205,7 @@ class ValueTests(SynchronousTestCase):
             self.assertGreater(container(*values)["readinessProbe"]["initialDelaySeconds"], seconds)
             self.assertEqual(seconds, render_object("StatefulSet", *values)["spec"]["minReadySeconds"])
 
-    def test_backups_are_restored_by_default_only_if_the_member_would_accept_the_flag(self) -> None:
+    def test_backups_are_restored_by_default_with_any_image_tag(self) -> None:
         for values, points in (
             ([], ["latest"]),
             (["backup.claim="], []),
@@ -213,16 +213,10 @@ class ValueTests(SynchronousTestCase):
             (["backup.restoreIfEmpty=false"], []),
             (["backup.restoreIfEmpty=1000000042"], ["1000000042"]),
             (["backup.restoreIfEmpty=2026-03-01T12:00:00Z"], ["2026-03-01T12:00:00Z"]),
-            ([f"image.tag={__version__}"], ["latest"]),
             (["image.tag=0.10.0"], ["latest"]),
-            (["image.tag=0.5.0"], ["latest"]),
-            (["image.tag=0.4.0"], []),
-            (["image.tag=0.3.0"], []),
-            # The user's own tags, which say nothing about the release in the image.
-            (["image.tag=26.3.1"], []),
-            (["image.tag=0.09.0"], []),
-            (["image.tag=custom"], []),
-            (["image.tag=custom", "backup.restoreIfEmpty=true"], ["latest"]),
+            (["image.tag=26.3.1"], ["latest"]),
+            (["image.tag=latest"], ["latest"]),
+            (["image.tag=3f2a9c1"], ["latest"]),
             (["extraArgs={--wal=other}"], ["latest"]),
             (["extraArgs={--initial-cluster-state=new}"], []),
         ):
@@ -383,12 +377,12 @@ class APIServerTests(SynchronousTestCase):
     def test_release_of_0_3_0_upgrades_in_place_with_its_values(self) -> None:
         self.upgrade(*SECURE, "storage.size=1.5Gi", chart=self.released_chart())
         before = self.installed()
-        self.upgrade("image.tag=0.3.0", reuse=True)
+        self.upgrade("image.tag=0.3.0", "backup.restoreIfEmpty=false", reuse=True)
         [old], [pinned] = (
             one["spec"]["template"]["spec"]["containers"] for one in (before, self.installed())
         )
         self.assertEqual(old["command"], pinned["command"])
-        self.upgrade("image.tag=", reuse=True)
+        self.upgrade("image.tag=", "backup.restoreIfEmpty=auto", reuse=True)
         after = self.installed()
         self.assertEqual(before["metadata"]["uid"], after["metadata"]["uid"])
         self.assertEqual(30, after["spec"]["minReadySeconds"])
