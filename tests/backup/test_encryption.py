@@ -79,14 +79,13 @@ class KeyFileTests(SynchronousTestCase):
             self.assertNotIn(self.key.secret, str(error))
         self.assertNotIn(self.key.secret, str(self.assertRaises(ConfigError, load_keys, self.key.secret)))
 
-    def test_setting_that_would_be_ignored_is_refused(self):
-        for flags, environment, cause in (
-            (["--backup-to=/backups"], {"ETCD_BACKUP_KEY_FILE": ""}, "is empty"),
-            (["--config-file=etcd.yml", "--backup-key-file=keys.txt"], {}, "in etcd.yml"),
-            (["--config-file=etcd.yml"], {"ETCD_BACKUP_KEY_FILE": "keys.txt"}, "in etcd.yml"),
-        ):
-            error = self.assertRaises(ConfigError, parse, flags, environment, lambda _: "backup-to: /backups")
-            self.assertIn(cause, str(error))
+    def test_empty_variable_is_refused(self):
+        environment = {"ETCD_BACKUP_KEY_FILE": ""}
+        for flag in "--backup-to=/backups", "--config-file=etcd.yml":
+            error = self.assertRaises(
+                ConfigError, parse, [flag], environment, lambda _: "backup-to: /backups"
+            )
+            self.assertIn("is empty", str(error))
 
     def test_blank_value_in_the_config_file_is_refused(self):
         for text in ("backup-key-file:", "Backup-Key-File:  # none", "backup-key-file: ''"):

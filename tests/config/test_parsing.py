@@ -340,6 +340,27 @@ class FileTests(ConfigErrorCase):
         config = parsed("--root-password-file=p", environment={"ETCD_DATA_DIR": "d"}, file="name: a")
         self.assertEqual((), config.warnings)
 
+    def test_backup_flags_and_variables_apply_beside_a_config_file(self) -> None:
+        environment = {"ETCD_BACKUP_TO": "/b", "ETCD_BACKUP_KEY_FILE": "/k", "ETCD_RESTORE_IF_EMPTY": "true"}
+        flags = "--backup-keep=3", "--backup-interval=1m"
+        config = parsed(*flags, environment=environment | {"ETCD_DATA_DIR": "ignored"}, file="name: a")
+        expected = parsed(*flags, "--name=a", environment=environment)
+        self.assertEqual(("/b", ()), (config.backup_to, config.warnings))
+        for field in (
+            "backup_key_file",
+            "restore_if_empty",
+            "backup_keep",
+            "backup_interval_seconds",
+            "data_dir",
+        ):
+            self.assertEqual(getattr(expected, field), getattr(config, field), field)
+
+    def test_config_file_overrides_a_backup_variable_with_a_warning_if_they_differ(self) -> None:
+        environment = {"ETCD_BACKUP_TO": "/b", "ETCD_RESTORE_IF_EMPTY": "42"}
+        config = parsed(environment=environment, file="backup-to: /b\nrestore-if-empty: latest")
+        warning = "restore-if-empty in line 2 of the config file overrides ETCD_RESTORE_IF_EMPTY"
+        self.assertEqual(("latest", (warning,)), (config.restore_if_empty, config.warnings))
+
     def test_warning_for_the_config_flag_suggests_config_file(self) -> None:
         warning = "--config is no longer supported, and ignored; did you mean --config-file?"
         self.assertEqual((warning,), parsed("--config=etcd.yaml").warnings)
