@@ -28,28 +28,17 @@ class SingleTimelineTests(PlanCase):
             self.assertEqual((files.snapshots, ReplayGoal(index), time_ms, False), plan)
             self.assertEqual([], self.warnings)
 
-    def test_time_after_the_end_gives_the_latest_state_and_says_what_is_not_covered(self):
+    def test_time_after_the_end_is_refused_with_the_nearest_point(self):
         files = self.new().snapshot().log("p", 1000, 2000)
-        self.assertEqual(2000, self.plans(files, time_ms=502_300)["a"].time_ms)
-        self.assertIn("the last 500.3 s before", self.warnings[0])
+        self.assertRegex(
+            self.refusal(files, time_ms=2001), r"^the backup ends at (\S+02.000Z); .* is --to=\1$"
+        )
 
-    def test_time_before_an_undated_entry_or_snapshot_is_unknown(self):
+    def test_undated_entry_or_snapshot_does_not_extend_the_backup(self):
         for add in (lambda files: files.log("p", 4990)), (lambda files: files.skip("p").snapshot(5000)):
             files = add(self.new().snapshot().log("p", 1000, 2000))
-            self.assertIn("is unknown", self.refusal(files, time_ms=4999))
-            for time_ms in 5000, 5001:
-                self.assertEqual(0, self.plans(files, time_ms=time_ms)["a"].time_ms)
-
-    def test_late_snapshot_of_a_dated_state_hides_no_write(self):
-        files = (
-            self.new()
-            .snapshot()
-            .log("p", 1000, 1200)
-            .log("p", 1200, 1500)
-            .log("p", 1500, 2000)
-            .snapshot(9000)
-        )
-        self.assertEqual(1003, self.plans(files, time_ms=3000)["a"].goal.last_index)
+            for time_ms in 4999, 5001:
+                self.assertRegex(self.refusal(files, time_ms=time_ms), "nearest .* is --to=.*02.000Z$")
 
     def test_refusal_names_its_cause_and_the_nearest_points(self):
         files = self.new()
@@ -113,9 +102,8 @@ class SeveralTimelinesTests(PlanCase):
             longer = self.new().log("pp", 1000, end_ms)
             self.assertEqual(["short"], list(self.plans(self.short, longer)))
             self.assertIn("up to revision 502", self.warnings[0])
-        self.assertIn("before the others", self.refusal(self.short, longer, time_ms=31_999))
-        for time_ms in 32_000, 32_001:
-            self.assertEqual(["short"], list(self.plans(self.short, longer, time_ms=time_ms)))
+        for time_ms in 31_999, 32_001:
+            self.assertRegex(self.refusal(self.short, longer, time_ms=time_ms), "short: the backup ends at")
         self.assertIn("before the others", self.refusal(self.short, self.new().log("pp", 1000, 32_001)))
 
     def test_member_that_has_only_joined_blocks_nothing_whatever_its_clock_shows(self):

@@ -74,7 +74,6 @@ class RestoreTests(BackupCase):
         self.assertTrue(self.disk_member.auth.enabled)
         self.stop()
         self.assertEqual(states, {time: self.restored_state("--to", time) for time in states})
-        self.assertEqual(self.restored_state(), self.restored_state("--to=5m"))
         utl("backup", "verify", self.source)
 
     def test_restore_to_a_revision_gives_the_last_state_before_the_next_one(self):
@@ -252,13 +251,15 @@ class RestoreTests(BackupCase):
 
 
 class TimeTests(BackupCase):
-    def test_time_after_the_coverage_gives_the_latest_state_with_a_warning(self):
+    def test_time_after_the_end_fails_and_the_point_that_it_names_gives_the_latest_state(self):
         self.start()
         self.put()
+        state = self.member_state()
         self.stop()
-        self.assertRegex(
-            self.restore_notices("--to", self.now(60)), r"(?s)last 6\d.0 s .* not covered.* revision 2 "
-        )
+        for point in self.now(60), "5m":
+            errors = self.failed_restore_errors("--to", point)
+            self.assertIn("the backup ends at", errors)
+            self.assertEqual(state, self.restored_state(errors.split()[-1]))
 
     def test_downtime_without_writes_can_be_restored_by_time(self):
         self.start()
@@ -303,7 +304,7 @@ class TimeTests(BackupCase):
         self.put(3)
         self.assertEqual(3, self.restored_state("--to", self.now(-15))[0].revision)
         self.stop()
-        self.assertIn("is unknown", self.failed_restore_errors("--to", self.now(5)))
+        self.assertIn("the backup ends at", self.failed_restore_errors("--to", self.now(5)))
 
     @extended
     def test_downtime_before_a_forced_membership_change_is_not_part_of_the_new_history(self):
@@ -378,8 +379,8 @@ class SeveralTimelinesTests(BackupCase):
         flip_one_bit(*self.files(f"{self.new}/*.db"))
         self.assertRegex(self.failed_restore_errors(), f"(?s)is damaged.*--timeline={self.old}")
         self.files(f"{self.new}/*.sha256")[0].unlink()
-        for flags in ((), ("--to", self.now(-5))):
-            self.assertIn(f"--timeline={self.old} restores its last", self.failed_restore_errors(*flags))
+        self.assertIn(f"--timeline={self.old} restores its last", self.failed_restore_errors())
+        self.assertIn(f"{self.old}: the backup ends at", self.failed_restore_errors("--to", self.now(-5)))
         self.assertIn("no verified snapshot", utl("backup", "verify", self.source, succeeds=False))
 
     def test_prune_names_the_lost_points_without_an_alarm(self):
