@@ -1,8 +1,10 @@
 """``twistedetcdutl backup``, on intact and damaged backups."""
 
 import json
+import shlex
 import shutil
 import time
+from contextlib import chdir
 from datetime import UTC, datetime
 from random import Random
 from types import SimpleNamespace
@@ -25,6 +27,7 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import ConfChange, ConfChangeType
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.auto.shell import find_commands
 
 
 def rewrite_segment(path, change):
@@ -139,18 +142,31 @@ class RestoreTests(BackupCase):
             status = json.loads(utl("snapshot", "status", path, "-w", "json"))
             self.assertEqual(highest + 10**9, status["revision"])
 
-    def test_several_members_and_a_file_are_told_the_bump_if_a_billion_is_too_small(self):
+    def test_file_is_told_the_bump_if_a_billion_is_too_small(self):
         self.start()
         self.put(2)
         write_pruned_revision(self.target, "", 10**9 + 2)
+        self.assertIn("--bump-revision=2000000000 --mark-compacted", self.restore_notices("--to=2"))
+
+    def test_several_members_are_refused_with_commands_that_reuse_no_revision_of_the_target(self):
+        self.start()
+        self.put(2)
         cluster = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381"
-        flags = "--bump-revision=2000000000 --mark-compacted"
-        self.assertIn(flags, self.failed_restore_errors("--to=2", cluster))
-        self.assertIn(flags, self.restore_notices("--to=2"))
-        for given, revision in (["--to=2", *flags.split()], 2 * 10**9 + 2), ([], 10**9 + 3):
-            path = self.mktemp()
-            utl("backup", "restore", self.source, cluster, f"--data-dir={path}", *given)
+        for highest, flags, revision in (
+            (3, (), 10**9 + 2),
+            (5 * 10**9, (), 6 * 10**9 + 2),
+            (5 * 10**9, ("--mark-compacted", "--skip-hash-check"), 6 * 10**9 + 2),
+            (5 * 10**9, ("--bump-revision=7", "--mark-compacted"), 9),
+        ):
+            write_pruned_revision(self.target, "", highest)
+            errors = self.failed_restore_errors("--to=2", cluster, *flags)
+            with chdir(self.data_dir):
+                for command in find_commands(errors):
+                    utl(*shlex.split(command)[1:])
+            path = self.data_dir / "refused"
             self.assertEqual(revision, json.loads(utl("snapshot", "status", path, "-w", "json"))["revision"])
+            shutil.rmtree(path)
+            (self.data_dir / "backup.db").unlink()
 
     def test_restore_rejects_revisions_or_times_outside_the_backup_and_conflicting_flags(self):
         self.assertIn("no backups found", self.failed_restore_errors())

@@ -27,12 +27,10 @@ REVISION, COMPACTED = 32, 12
 """Those of the snapshot of `HistoryCase`."""
 TABLE = {
     "a snapshot file": (None, BumpFacts(), BILLION),
-    "a snapshot file for three": (None, BumpFacts(member_count=3), BILLION),
     "an earlier point": (None, BumpFacts(known_lag=7), BILLION + 7),
     "a point before two restores": (None, BumpFacts(known_lag=2 * BILLION), 3 * BILLION),
     "a point above the listing": (None, BumpFacts(known_lag=-7), BILLION),
-    "three, whatever each host has seen": (None, BumpFacts(3, known_lag=BILLION - 1), BILLION),
-    "an explicit 0": (0, BumpFacts(3, known_lag=2 * BILLION), 0),
+    "an explicit 0": (0, BumpFacts(known_lag=2 * BILLION), 0),
     "an explicit amount": (5, BumpFacts(known_lag=7), 5),
     "the only voter": (None, BumpFacts(lost_voter_count=0), 0),
     "one of two voters": (None, BumpFacts(lost_voter_count=1), 0),
@@ -50,10 +48,6 @@ class ChoiceTests(SynchronousTestCase):
     def test_each_case_has_its_bump(self):
         for name, (given, facts, expected) in TABLE.items():
             self.assertEqual(expected, choose_bump(given, facts), name)
-
-    def test_several_members_are_refused_unless_a_billion_passes_the_target(self):
-        with self.assertRaisesRegex(MemberError, f"every member with --bump-revision={2 * BILLION} --mark"):
-            choose_bump(None, BumpFacts(member_count=2, known_lag=BILLION))
 
 
 class BumpCase(HistoryCase):

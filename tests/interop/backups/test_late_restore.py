@@ -1,5 +1,6 @@
-"""``backup restore`` of several members tells its own uploads from those of an earlier restore."""
+"""The commands that ``backup restore`` prints for several members work for a host that comes late."""
 
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -7,26 +8,24 @@ from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, PUT, RANGE, ClusterCase
 from tests.interop.servers import our_server, script
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
-
-BILLION = 10**9
-POINT = 2
+from twistedetcd.testing.simulation.auto.shell import find_commands
 
 
 class LateRestoreTests(ClusterCase):
-    def restore(self, name, *flags, directory=""):
+    def utl(self, *arguments):
+        command = [script("twistedetcdutl"), *arguments]
+        return subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=self.target.parent)
+
+    def member_flags(self, name):
         members = self.members
-        command = [script("twistedetcdutl"), "backup", "restore", str(self.target), *flags]
-        command += [f"--name={name}", f"--data-dir={directory or members[name].data}"]
-        command += [members.initial_cluster_flag, f"--initial-advertise-peer-urls={members.peer_url(name)}"]
-        return subprocess.run(command, capture_output=True, text=True, timeout=120)
+        url_flag = f"--initial-advertise-peer-urls={members.peer_url(name)}"
+        return f"--name={name}", f"--data-dir={Path(members[name].data).absolute()}", url_flag
 
-    def assert_restores(self, name, *flags, directory=""):
-        done = self.restore(name, *flags, directory=directory)
+    def paste(self, command, *flags):
+        done = self.utl(*shlex.split(command)[1:], *flags)
         self.assertEqual(0, done.returncode, done.stderr)
-        self.assertNotIn("reuse", done.stderr)
-        return done.stderr
 
-    def test_last_host_joins_after_the_others_have_uploaded_but_a_second_restore_is_refused(self):
+    def test_last_host_joins_after_the_others_have_uploaded(self):
         self.target = Path(self.mktemp()).absolute()
         self.target.mkdir(parents=True)
         source = our_server(self.mktemp())
@@ -35,32 +34,23 @@ class LateRestoreTests(ClusterCase):
         wait_for_log(source, "saved backup snapshot")
         source.call(PUT, PutRequest(key=b"old"))
         source.stop()
-        [timeline] = [f"--timeline={one.parent.name}" for one in self.target.rglob("*.db")]
 
         members = self.create_cluster(flags=[*FAST_ELECTIONS, f"--backup-to={self.target}"], tls=False)
+        refusal = self.utl(
+            "backup", "restore", self.target, members.initial_cluster_flag, *self.member_flags("m1")
+        )
+        self.assertEqual(1, refusal.returncode)
+        export, restore = find_commands(refusal.stderr)
+        self.paste(export)
+        self.paste(restore)
+        self.paste(restore, *self.member_flags("m2"))
         for name in "m1", "m2":
-            self.assert_restores(name)
             members[name].run()
         for name in "m1", "m2":
             wait_for_log(members[name], "saved backup snapshot")
-        revision = members["m1"].call(PUT, PutRequest(key=b"new")).header.revision
-        self.assertEqual(POINT + BILLION + 1, revision)
+        members["m1"].call(PUT, PutRequest(key=b"new"))
 
-        for flags in [f"--to={POINT}"], [timeline]:
-            notices = self.assert_restores("m3", *flags, directory=self.mktemp())
-            self.assertIn(f"raised the revision to {POINT + BILLION} ", notices)
-        self.assert_restores("m3")
+        self.paste(restore, *self.member_flags("m3"))
         members.start("m3")
-        self.assertEqual(revision, members["m3"].call(RANGE, RangeRequest(key=b"new")).kvs[0].mod_revision)
-
-        wait_for_log(members["m3"], "saved backup snapshot")
-        for name in members.servers:
-            members[name].stop()
-        for name in members.servers:
-            done = self.restore(name, timeline, directory=self.mktemp())
-            self.assertIn(
-                f"every member with --bump-revision={2 * BILLION + 1} --mark-compacted", done.stderr
-            )
-            self.assertEqual(1, done.returncode)
-        # The first source is another cluster, so only the operator can choose now.
-        self.assertIn("Choose a --timeline", self.restore("m1", directory=self.mktemp()).stderr)
+        for key in b"old", b"new":
+            self.assertEqual(1, members["m3"].call(RANGE, RangeRequest(key=key)).count)

@@ -15,25 +15,11 @@ from twistedetcd.backup.planning import (
 from twistedetcd.cli.utl.backup_list import UNCLEAR_CHOICE, describe_end
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backup_standing import State
-from twistedetcd.cli.utl.late_restore import BegunHistory
 from twistedetcd.errors import BackupError
 
 
-def choose_history(
-    source: BackupSource, point: RestorePoint, begun: BegunHistory | None = None
-) -> BackupHistory:
-    """
-    Return the history of ``--timeline`` or the current one, or raise `BackupError`.
-
-    If other members of the same restore have ``begun`` a history, the one that they restored is current.
-    """
-    if begun is not None and not source.is_timeline_named and not _has_point(begun.history, point):
-        source.print_notice(
-            f"using the history of timeline {begun.parent.timelines[0].timeline.id}, from which the other "
-            f"members were restored; to restore what they have written since, give "
-            f"--timeline={begun.history.timelines[0].timeline.id}"
-        )
-        return begun.parent
+def choose_history(source: BackupSource, point: RestorePoint) -> BackupHistory:
+    """Return the history of ``--timeline`` or the current one, or raise `BackupError`."""
     histories = [one for one in source.histories if set(one.timelines) & set(source.selected_timelines)]
     usable = [one for one in histories if one.has_snapshot]
     if len(usable) > 1 and source.is_timeline_named:

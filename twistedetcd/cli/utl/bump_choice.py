@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from twistedetcd.backup.restore_decision import REVISION_BUMP
 from twistedetcd.cluster.member import cluster_id
-from twistedetcd.errors import MemberError
 
 
 class BumpFacts(NamedTuple):
@@ -18,40 +17,25 @@ class BumpFacts(NamedTuple):
     What a command knows about the state from which the new cluster begins.
 
     Attributes:
-        member_count: The number of members, each of which runs the command on its own host.
         known_lag: How far the highest revision in the backup target is above the state's.
         lost_voter_count: For a recovery, the number of other voters.  ``None`` for a restore.
         is_voter: For a recovery, whether the survivor had a vote.
     """
 
-    member_count: int = 1
     known_lag: int = 0
     lost_voter_count: int | None = None
     is_voter: bool = True
 
 
 def choose_bump(given: int | None, facts: BumpFacts) -> int:
-    """
-    Return the amount to add to the revision.  ``given`` is ``--bump-revision``, or ``None`` without the flag.
-
-    Raises:
-        MemberError: The default would reuse revisions, and the members could not agree on a higher amount.
-    """
+    """Return the amount to add to the revision.  ``given`` is ``--bump-revision``, if that was set."""
     if given is not None:
         return given
     if facts.lost_voter_count is not None:
         quorum = (facts.lost_voter_count + facts.is_voter) // 2 + 1
         if facts.lost_voter_count < quorum:
             return 0  # No write was committed without the survivor.
-    if facts.member_count == 1:
-        return sufficient_bump(facts.known_lag)
-    # The target can grow between the commands of two hosts, so the amount must not depend on it.
-    if facts.known_lag >= REVISION_BUMP:
-        raise MemberError(
-            "the backup target has seen revisions that the restored cluster would issue again; restore "
-            f"every member with {format_bump_flags(facts.known_lag)}"
-        )
-    return REVISION_BUMP
+    return sufficient_bump(facts.known_lag)
 
 
 def bumped_cluster_id(original_id: int) -> int:
