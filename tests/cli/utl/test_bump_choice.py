@@ -1,6 +1,7 @@
 """Without flags, a restore or a recovery never issues a revision twice."""
 
 import json
+from types import SimpleNamespace
 
 from twisted.internet.defer import inlineCallbacks
 from twisted.trial.unittest import SynchronousTestCase
@@ -8,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.utl.support import PEER_URL_PREFIX
 from tests.cli.utl.test_histories import HistoryCase, member_flags
 from tests.tiers import extended
-from twistedetcd.cli.utl import revision_bump
+from twistedetcd.cli.utl import restore, revision_bump
 from twistedetcd.cli.utl.bump_choice import BumpFacts, choose_bump
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member
@@ -23,6 +24,7 @@ from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
 
 BILLION = 10**9
+YEAR_SECONDS = 365 * 24 * 3600
 REVISION, COMPACTED = 32, 12
 """Those of the snapshot of `HistoryCase`."""
 TABLE = {
@@ -67,8 +69,22 @@ class BumpCase(HistoryCase):
 
 @extended
 class SnapshotRestoreTests(BumpCase):
+    def set_clock(self, seconds_since_2026):
+        self.patch(restore, "time", SimpleNamespace(time=lambda: 1_767_225_600 + seconds_since_2026))
+
+    def test_second_restore_of_one_member_begins_above_the_writes_of_the_first(self):
+        for seconds, revision in (YEAR_SECONDS, 316_360_000_000), (YEAR_SECONDS + 60, 316_360_600_000):
+            self.set_clock(seconds)
+            self.assertEqual(revision, self.revision_of(self.restore_snapshot(str(seconds))))
+
+    def test_several_members_get_the_same_revision_whatever_their_clocks_show(self):
+        for number in 1, 2:
+            self.set_clock(number * YEAR_SECONDS)
+            self.assertEqual(REVISION + BILLION, self.revision_of(self.restore_member(number)))
+
     @inlineCallbacks
     def test_default_adds_a_billion_and_compacts_also_with_only_mark_compacted(self):
+        self.set_clock(-YEAR_SECONDS)
         for name, flags in {"plain": (), "marked": ("--mark-compacted",)}.items():
             directory = self.restore_snapshot(name, *flags)
             self.assertEqual((REVISION, REVISION + BILLION), self.recorded_bump(directory))
@@ -78,6 +94,7 @@ class SnapshotRestoreTests(BumpCase):
         return self.assert_serves(self.restore_snapshot("kept", "--bump-revision=0"), REVISION, COMPACTED)
 
     def test_each_restore_of_a_restored_store_adds_only_a_billion(self):
+        self.set_clock(0)
         directory = self.directory
         for count in 1, 2, 3:
             self.snapshot_path = self.mktemp()

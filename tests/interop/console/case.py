@@ -113,9 +113,9 @@ class SingleMemberCase(BrowserCase):
         self.client = self.stack.enter_context(sync.connect(self.endpoint, user="root", password="secret"))
 
     def raise_revision(self):
-        """Give the store the record with an empty key that every restore with a bump leaves."""
+        """Give the store the record with an empty key, and the revision above 32 bits, of a restore."""
         self.members.stop("m1")
-        utl("recover", self.members["m1"].data, "--bump-revision=1000000000", "--mark-compacted", "--yes")
+        utl("recover", self.members["m1"].data, f"--bump-revision={2**39}", "--mark-compacted", "--yes")
         self.members.start()
         self.client = self.stack.enter_context(sync.connect(self.endpoint))
 

@@ -76,7 +76,16 @@ def _verify_restore(cluster: StormCluster, ledger: Ledger, snapshot: bytes) -> N
     server = our_server(str(cluster.home / "restored"), use_exec=True)
     url = server.flag("initial-advertise-peer-urls")
     identity = "--name=m1", f"--initial-advertise-peer-urls={url}", f"--initial-cluster=m1={url}"
-    run(script("twistedetcdutl"), "snapshot", "restore", str(file), f"--data-dir={server.data}", *identity)
+    bump = f"--bump-revision={REVISION_BUMP}", "--mark-compacted"
+    run(
+        script("twistedetcdutl"),
+        "snapshot",
+        "restore",
+        str(file),
+        f"--data-dir={server.data}",
+        *identity,
+        *bump,
+    )
     try:
         response = server.start().call(RANGE, pb.RangeRequest(**ALL_KEYS))
     finally:

@@ -11,13 +11,17 @@ from typing import NamedTuple
 from twistedetcd.backup.restore_decision import REVISION_BUMP
 from twistedetcd.cluster.member import cluster_id
 
+_CLOCK_EPOCH_SECONDS = 1_767_225_600  # 2026-01-01
+_CLOCK_REVISIONS_PER_SECOND = 10_000
+"""Above a cluster's average rate.  Even a clock that is a century ahead stays within Lua's 14 digits."""
+
 
 class BumpFacts(NamedTuple):
     """
     What a command knows about the state from which the new cluster begins.
 
     Attributes:
-        known_lag: How far the highest revision in the backup target is above the state's.
+        known_lag: How far the highest revision in the backup target, or the clock's, is above the state's.
         lost_voter_count: For a recovery, the number of other voters.  ``None`` for a restore.
         is_voter: For a recovery, whether the survivor had a vote.
     """
@@ -36,6 +40,16 @@ def choose_bump(given: int | None, facts: BumpFacts) -> int:
         if facts.lost_voter_count < quorum:
             return 0  # No write was committed without the survivor.
     return sufficient_bump(facts.known_lag)
+
+
+def clock_revision(now_seconds: float) -> int:
+    """
+    Return a revision that grows faster than a cluster's.
+
+    A snapshot file does not show that the cluster was restored after it was saved.  A second restore that
+    begins above the clock still passes the revisions of the first.
+    """
+    return int((now_seconds - _CLOCK_EPOCH_SECONDS) * _CLOCK_REVISIONS_PER_SECOND)
 
 
 def bumped_cluster_id(original_id: int) -> int:
