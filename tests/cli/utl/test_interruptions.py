@@ -26,9 +26,9 @@ class InterruptionTests(HistoryCase):
     def interrupt_before(self, owner, name):
         function = getattr(owner, name)
 
-        def interrupted(*arguments):
+        def interrupted(*arguments, **keywords):
             signal.raise_signal(signal.SIGINT)
-            return function(*arguments)
+            return function(*arguments, **keywords)
 
         return self.patch(owner, name, interrupted)
 
