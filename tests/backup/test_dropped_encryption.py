@@ -1,4 +1,4 @@
-"""Which earlier timeline tells a restored member that its cluster used to encrypt."""
+"""Which earlier timeline tells a member without a key that its cluster used to encrypt."""
 
 from twisted.trial.unittest import SynchronousTestCase
 

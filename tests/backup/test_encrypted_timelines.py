@@ -1,5 +1,6 @@
 """A member whose key changes, and the ``backup`` commands on what it leaves."""
 
+import errno
 import json
 import shutil
 from io import BytesIO
@@ -143,12 +144,24 @@ class EncryptedTimelineTests(BackupCase):
         names = sorted(path.name for path in old.iterdir())
         for key in (self.new, None):
             self.run_with(key, 10, **SHORT_WINDOW)
-            self.assertIn("used to encrypt", self.messages[0])
         for name in (old.name, old.name[:16]):
             old = old.rename(old.with_name(name))
             error = utl("backup", "prune", self.source, f"--timeline={name}", "--yes", succeeds=False)
             self.assertRegex(error, "cannot be deleted: .* is encrypted")
         self.assertEqual(names, sorted(path.name for path in old.iterdir()))
+
+    def test_member_that_may_list_only_its_own_files_makes_plain_backups_unless_it_has_encrypted(self):
+        def names(directory, after="", prefix=""):
+            if directory.count("/") < 2:
+                raise OSError(errno.EACCES, "access denied")
+            return list_all(directory, after, prefix)
+
+        list_all = self.target.names
+        self.patch(self.target, "names", names)
+        self.assertTrue(any(self.run_with(None).glob("*.db")))
+        self.run_with(self.old)
+        self.assertFalse(self.run_with(None).exists())
+        self.assertIn(self.old.id, self.messages[0])
 
     def test_list_and_keep_need_no_key(self):
         timeline = self.run_with(self.old)

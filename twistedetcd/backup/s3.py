@@ -74,7 +74,9 @@ class S3Target:
             # The access key may have been replaced, so the next request looks for credentials again.
             if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
                 self._was_refused = True
-            error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
+            error_number = errno.EACCES if status == 403 else errno.EIO
+            if code == "NoSuchKey":
+                error_number = errno.ENOENT
             kind = _ForbiddenError if status == 403 else OSError
             cause = f"S3 request failed with {code or type(error).__name__}{_explain(error)}"
             raise kind(error_number, cause, self._url(name)) from None

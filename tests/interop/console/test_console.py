@@ -107,7 +107,7 @@ class WarningTests(BrowserCase):
         members = [
             report("m1", "stale", "It is 70 s late."),
             report("m2", "stale", "It is 700 s late."),
-            report("m3", "earlier_key", "It is not encrypted."),
+            report("m3", "missing_key", "It is not encrypted."),
         ]
         self.page.route("**/inspect/warnings", lambda route: route.fulfill(json={"members": members}))
         self.visit("cluster")

@@ -8,7 +8,6 @@ from twisted.logger import globalLogPublisher
 
 from tests.simulation.restoring import test_printed_commands as printed
 from tests.tiers import if_long
-from twistedetcd.backup import service
 from twistedetcd.backup.encryption.keys import BackupKeys
 from twistedetcd.backup.key_warnings import ANNOUNCEMENT_TTL_SECONDS
 from twistedetcd.backup.names import parse_key_id
@@ -86,22 +85,26 @@ class KeyTests(printed.AdviceScenario):
         self.configure(backup_key_file=key_file, restore_if_empty="")
         forks.restore(self.machine, backup)
 
-    def test_member_that_is_restored_by_hand_warns_until_it_is_restarted_with_the_key(self):
+    def assert_uploads_nothing(self):
+        names = set(self.files)
+        self.assertIn(parse_key_id(self.first), self.read_warning("makes no backups"))
+        self.write(b"later")
+        self.assertEqual(names, set(self.files))
+        self.assertEqual(1, len(self.warnings()))
+
+    def test_member_that_is_restored_by_hand_uploads_nothing_until_it_is_restarted_with_the_key(self):
         self.restore_snapshot_file(key_file="")
-        self.assertIn(parse_key_id(self.first), self.read_warning("uploads its backup unencrypted"))
+        self.assert_uploads_nothing()
         self.restart(backup_key_file=OLD_KEY_FILE)
         self.run_for(60)
         self.assertEqual([], self.warnings())
 
-    def test_member_that_is_restored_by_hand_may_drop_the_key_on_purpose(self):
-        self.patch(service, "INCIDENT_REMINDER_SECONDS", 30)
-        self.restore_snapshot_file(key_file="")
-        self.read_warning("uploads its backup unencrypted")
-        self.wait_until(lambda: not self.warnings(), 60)
-        self.restore_snapshot_file(key_file="")
-        self.wait_until(lambda: self.machine.is_serving, 60)
-        self.run_for(20)
-        self.assertEqual([], self.warnings())
+    def test_member_that_has_dropped_the_key_uploads_only_to_a_new_target(self):
+        self.restart(backup_key_file="")
+        self.assert_uploads_nothing()
+        self.backups.storage_by_machine[self.machine] = MemoryTarget()
+        self.restart()
+        self.assert_safe(b"kept", b"later")
 
     def test_rehearsal_warns_while_the_key_file_lacks_the_key(self):
         patch = self.patch(BackupKeys, "check_file", lambda keys: "the key file is gone")
@@ -125,6 +128,20 @@ class PeerTests(printed.AdviceScenario):
         self.configure([peer], backup_key_file="")
         peer.kill()
         self.wait_until(lambda: not self.warnings(), ANNOUNCEMENT_TTL_SECONDS + 10)
+
+    def test_plain_timeline_continues_while_the_peers_turn_encryption_on_but_none_begins_afterwards(self):
+        peers = self.machines[1:]
+        self.configure(peers, backup_key_file=OLD_KEY_FILE)
+        self.restart()
+        self.run_for(30)
+        self.machine.kill()
+        self.write(b"later")
+        self.assertLess(self.assembly(self.machine).backups.status().lag_seconds, 10)
+        self.crash_and_hold(self.machine)
+        self.run_for(30)
+        self.machine.wipe()
+        self.machine.is_restart_disabled = False
+        self.read_warning("makes no backups")
 
 
 @if_long
