@@ -173,11 +173,16 @@ class DiscoveryErrorTests(DiscoveryCase):
             self.discovery_error(urls="https://10.0.0.1:2380"),
         )
 
-    def test_record_whose_host_has_no_address_is_skipped_with_a_warning(self) -> None:
+    def test_member_bootstraps_no_cluster_without_a_host_that_has_no_address_yet(self) -> None:
+        self.zone.records[PLAIN_SERVICE] += service("late.example.com:2380")
+        error = self.discovery_error()
+        self.assertIn("error looking up late.example.com: no such name; start again once it resolves", error)
+
+    def test_joining_member_skips_a_record_whose_host_has_no_address_with_a_warning(self) -> None:
         self.zone.records[PLAIN_SERVICE] += service("gone.example.com:2380")
         self.zone.records[b"mail.example.com"] = [dns.Record_MX(1, "m1.example.com")]
         self.zone.records[PLAIN_SERVICE] += service("mail.example.com:2380")
-        config = self.discover()
+        config = self.discover("--initial-cluster-state=existing")
         self.assertEqual(MEMBERS, dict(config.initial_cluster))
         start = "skipping an SRV record of _etcd-server._tcp.example.com: "
         self.assertEqual(
