@@ -54,7 +54,8 @@ RESTORE_FLAGS = (
         "bump-revision",
         SERVER_UINT_TYPE,
         "1000000000",
-        "Add this to the revision, instead of a billion or more; needs --mark-compacted. 0 keeps old revisions",
+        "Add this to the revision; needs --mark-compacted. 0 keeps the old revisions. The default is a "
+        "minimum",
     ),
     MARK_COMPACTED_FLAG,
     Flag(
