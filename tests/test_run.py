@@ -55,9 +55,14 @@ class ArgumentTests(SynchronousTestCase):
     def test_unknown_flag_exits_with_2(self) -> None:
         self.assertEqual(2, self.exit_status("--nonsense", "--", "server"))
 
-    def test_help_needs_no_command(self) -> None:
+    def test_help_fits_on_a_screen_and_points_to_the_flags_of_the_member(self) -> None:
         self.assertEqual(0, self.exit_status("--help"))
-        self.assertIn("twistedetcd run ", self.out.getvalue())
+        text = self.out.getvalue()
+        self.assertIn("Usage: twistedetcd run ", text)
+        self.assertIn("'twistedetcd --help'", text)
+        self.assertLess(text.count("\n"), 24)
+        self.assertEqual(0, self.exit_status("-h", "--", "server"))
+        self.assertEqual(2 * text, self.out.getvalue())
 
     def test_missing_or_unusable_command_has_the_status_that_a_shell_gives(self) -> None:
         status_by_program = {
