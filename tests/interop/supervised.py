@@ -49,6 +49,9 @@ class Run:
         }
         self.environment = {**ENVIRONMENT, "HOME": str(self.home), "XDG_RUNTIME_DIR": str(self.home)}
 
+    def tool_command(self):
+        return [script("twistedetcd"), "run", *(f"--{name}={value}" for name, value in self.flags.items())]
+
     def start(self, *command, has_terminal=False, prefix=()):
         """Start ``run``.  ``prefix`` is a program that executes it."""
         stdin = subprocess.DEVNULL
@@ -57,10 +60,9 @@ class Run:
             self.case.addCleanup(os.close, self.terminal)
             self.case.addCleanup(os.close, stdin)
             prefix = [sys.executable, "-c", WITH_TERMINAL, *prefix]
-        flags = [f"--{name}={value}" for name, value in self.flags.items()]
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
-                [*prefix, script("twistedetcd"), "run", *flags, "--", *command],
+                [*prefix, *self.tool_command(), "--", *command],
                 cwd=self.home,
                 env=self.environment,
                 stdin=stdin,

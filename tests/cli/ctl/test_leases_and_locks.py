@@ -121,6 +121,24 @@ class LockTests(CtlCase):
         self.process.status = 7
         self.assertEqual("exit status 7", self.run_failing("lock m say", 7))
 
+    def test_command_of_a_nested_lock_gets_the_key_of_the_inner_lock(self) -> None:
+        self.run_line("lock m say", environ={"ETCD_LOCK_KEY": "outer/1", "ETCD_LOCK_REV": "99"})
+        [(_, environ)] = self.process.programs
+        self.assertRegex(environ["ETCD_LOCK_KEY"], "^m/")
+        self.assertEqual("2", environ["ETCD_LOCK_REV"])
+
+    def test_command_does_not_start_with_a_revision_at_which_its_lock_was_gone(self) -> None:
+        acquire = locks.enqueue_and_wait_until_first
+
+        async def acquire_and_lose(client, *arguments):
+            ownership = await acquire(client, *arguments)
+            await client.delete(ownership.key)
+            return ownership
+
+        self.patch(locks, "enqueue_and_wait_until_first", acquire_and_lose)
+        self.assertEqual("session expired", self.run_failing("lock m say", 1))
+        self.assertEqual([], self.process.programs)
+
 
 class LostLockTests(CtlCase):
     """The lock's lease is revoked while its program runs."""
@@ -156,6 +174,14 @@ class LostLockTests(CtlCase):
     def test_children_that_do_not_end_are_killed(self) -> None:
         self.job.has_children = True
         self.assert_fails_after(signal.SIGTERM, signal.SIGKILL)
+
+    def test_loss_ends_the_wait_for_the_children_of_an_interrupted_program(self) -> None:
+        self.job.has_children = True
+        self.job.was_interrupted = True
+        self.job.exited.callback(255)
+        status, _, errors = self.run_line("lock --ttl=2 m work")
+        self.assertEqual((1, [signal.SIGTERM, signal.SIGKILL]), (status, self.job.signals))
+        self.assertRegex(errors, "^holding the lock until .*\n.*the lock was lost")
 
 
 class ElectionTests(CtlCase):
