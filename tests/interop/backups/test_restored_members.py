@@ -63,6 +63,21 @@ class NativeProtocolTests(ClusterCase):
         self.assertRaises(grpc.RpcError, self.members["m1"].call, RANGE, RangeRequest(key=b"k"), 1)
 
     @if_long
+    def test_empty_member_exits_beside_a_restored_one_and_copies_its_data_as_advised(self):
+        [path] = self.save_snapshots(1)
+        self.restore("m1", path)
+        self.restore("m2", path)
+        empty = self.members["m3"]
+        self.members["m1"].run()
+        wait_until(lambda: "no leader" in self.members["m1"].log.read_text(), "m1", self.members["m1"].log)
+        self.assertEqual(1, empty.run().wait(60))
+        self.assertIn("was restored or recovered, but this member's data", empty.log.read_text())
+        empty.stop()
+        self.members.start("m2")
+        empty.start("--initial-cluster-state=existing")
+        self.assertEqual(b"0", empty.call(RANGE, RangeRequest(key=b"k")).kvs[0].value)
+
+    @if_long
     def test_member_that_etcdutl_restored_is_refused_after_a_default_bump(self):
         [path] = self.save_snapshots(1)
         self.restore("m1", path)
