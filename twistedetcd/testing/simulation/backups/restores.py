@@ -143,9 +143,9 @@ class RestoreChecker:
         return [one for one in self._machines if f"/{one.member_id:x}/" in coverage.timeline.directory]
 
     def _check_point(self, coverage: Coverage, point: RestorePoint, is_offered: bool) -> None:
-        subject, warnings = f"restoring {point} from {coverage.timeline.id}", list[str]()
+        subject = f"restoring {point} from {coverage.timeline.id}"
         try:
-            plan = plan_restore(coverage, point, warnings.append)
+            plan = plan_restore(coverage, point, lambda warning: None)
             state = self._restore(coverage, plan)
         except BackupError as error:
             self.counts["refusals"] += 1
@@ -160,9 +160,7 @@ class RestoreChecker:
         elif point.revision is not None and not (plan.is_open_ended or self._precedes_write(coverage, state)):
             self._report_problem(f"{subject} did not give the last state at that revision")
         elif point.time_ms is not None and not self._was_current_at(coverage, plan, state, point.time_ms):
-            is_announced = any("not covered" in text for text in warnings)
-            if is_offered or not is_announced:
-                self._report_problem(f"{subject} gave revision {state.revision}, which is of another time")
+            self._report_problem(f"{subject} gave revision {state.revision}, which is of another time")
 
     def _precedes_write(self, coverage: Coverage, state: RestoredState) -> bool:
         """Return whether the entry after a state writes the next revision."""
