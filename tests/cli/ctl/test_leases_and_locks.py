@@ -181,7 +181,7 @@ class LostLockTests(CtlCase):
         self.job.exited.callback(255)
         status, _, errors = self.run_line("lock --ttl=2 m work")
         self.assertEqual((1, [signal.SIGTERM, signal.SIGKILL]), (status, self.job.signals))
-        self.assertRegex(errors, "^holding the lock until .*\n.*the lock was lost")
+        self.assertRegex(errors, "^holding the lock until .*: kill 11 12\n.*the lock was lost")
 
 
 class ElectionTests(CtlCase):
