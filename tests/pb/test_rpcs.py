@@ -20,7 +20,7 @@ KV/Compact                 ROOT         no       no       kv/compaction
 Watch/Watch                PER_REQUEST  no       no       watch
 Lease/LeaseGrant           USER         depends  no       lease/grant
 Lease/LeaseRevoke          USER         no       no       lease/revoke kv/lease/revoke
-Lease/LeaseKeepAlive       PER_REQUEST  no       no       lease/keepalive
+Lease/LeaseKeepAlive       PER_REQUEST  yes      no       lease/keepalive
 Lease/LeaseTimeToLive      USER         yes      no       lease/timetolive kv/lease/timetolive
 Lease/LeaseLeases          PER_REQUEST  yes      no       lease/leases kv/lease/leases
 Cluster/MemberAdd          PER_REQUEST  no       no       cluster/member/add

@@ -106,7 +106,7 @@ _TABLE = (
     Rpc("Watch/Watch", PER_REQUEST, _never, VOTERS, ["watch"]),
     Rpc("Lease/LeaseGrant", USER, _if_without_id, VOTERS, ["lease/grant"]),
     Rpc("Lease/LeaseRevoke", USER, _never, VOTERS, ["lease/revoke", "kv/lease/revoke"]),
-    Rpc("Lease/LeaseKeepAlive", PER_REQUEST, _never, VOTERS, ["lease/keepalive"]),
+    Rpc("Lease/LeaseKeepAlive", PER_REQUEST, _always, VOTERS, ["lease/keepalive"]),
     Rpc("Lease/LeaseTimeToLive", USER, _always, VOTERS, ["lease/timetolive", "kv/lease/timetolive"]),
     Rpc("Lease/LeaseLeases", PER_REQUEST, _always, VOTERS, ["lease/leases", "kv/lease/leases"]),
     Rpc("Cluster/MemberAdd", PER_REQUEST, _never, VOTERS, ["cluster/member/add"]),

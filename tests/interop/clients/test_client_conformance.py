@@ -131,6 +131,17 @@ class ClientSuite:
         self.assertEqual(b"2", (await done(client.get("b"))).value)
 
     @on_all_clients
+    async def test_atomically_gives_a_ttl_that_later_puts_keep_and_touch_renews(self, client):
+        leases = []
+        for _ in range(2):
+            await done(client.atomically(lambda t: t.put("a", "", ttl_seconds=600, keep_ttl=True)))
+            leases.append((await done(client.get("a"))).lease)
+        self.assertEqual([leases[0]] * 2, leases)
+        self.assertIs(True, await done(client.touch("a")))
+        await done(client.atomically(lambda t: t.put("a", "")))
+        self.assertEqual([False, False], [await done(client.touch(key)) for key in "ab"])
+
+    @on_all_clients
     async def test_former_lock_holder_fails_guarded_txns_and_cannot_release_the_new_holder(self, client):
         lock = client.lock("L")
         first = await done(lock.acquire())

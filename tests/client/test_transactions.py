@@ -1,0 +1,146 @@
+"""`atomically`: expiring keys, and the turns of one client's conflicting calls."""
+
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+
+from tests.client.test_client import ClientCase
+from twistedetcd.client.client import EtcdClient
+from twistedetcd.client.turns import TURN_SECONDS_MAX
+
+TTL_SECONDS = 600
+
+
+class ExpiryTests(ClientCase):
+    def lease_of(self, key):
+        return self.result(self.client.get(key)).lease
+
+    def put(self, key, **options):
+        self.result(self.client.atomically(lambda txn: txn.put(key, "", **options)))
+        return self.lease_of(key)
+
+    def test_put_keeps_a_lease_only_with_keep_ttl(self):
+        self.assertEqual(0, self.put("k", keep_ttl=True))
+        first = self.put("k", ttl_seconds=TTL_SECONDS, keep_ttl=True)
+        self.assertEqual(TTL_SECONDS, self.running.member.leases.time_to_live(first)[1])
+        self.assertEqual(first, self.put("k", ttl_seconds=5, keep_ttl=True))
+        self.assertEqual(first, self.put("k", keep_ttl=True))
+        self.assertNotIn(self.put("k", ttl_seconds=TTL_SECONDS), (0, first))
+        self.assertEqual(0, self.put("k"))
+
+    def test_keys_of_one_commit_share_a_lease_if_they_have_the_same_ttl(self):
+        def write(txn):
+            for key, ttl_seconds in ("a", 60), ("b", 60), ("c", 90):
+                txn.put(key, "", ttl_seconds=ttl_seconds)
+
+        self.result(self.client.atomically(write))
+        self.assertEqual(self.lease_of("a"), self.lease_of("b"))
+        self.assertNotEqual(self.lease_of("a"), self.lease_of("c"))
+
+    def test_last_put_of_a_key_decides_whether_it_expires(self):
+        self.put("k", ttl_seconds=TTL_SECONDS)
+
+        def confirm(txn):
+            txn.put("k", "held", ttl_seconds=5, keep_ttl=True)
+            txn.put("k", "confirmed")
+
+        self.result(self.client.atomically(confirm))
+        self.assertEqual(0, self.lease_of("k"))
+
+    def test_attempt_that_conflicts_leaves_no_lease(self):
+        async def count(txn):
+            if await txn.get("k") is None:
+                await self.client.put("k", "rival")
+            txn.put("k", "mine", ttl_seconds=TTL_SECONDS)
+
+        self.result(self.client.atomically(count))
+        self.assertEqual(1, len(self.running.member.leases.lessor))
+
+    def test_ttl_below_one_second_is_refused(self):
+        self.error_of(self.client.atomically(lambda txn: txn.put("k", "", ttl_seconds=0)), ValueError)
+
+
+class TurnTests(ClientCase):
+    def setUp(self):
+        super().setUp()
+        self.attempt_count = 0
+
+    def tearDown(self):
+        self.assertEqual({}, self.client._turn_queues, "a call has stayed in its queue")
+
+    async def count(self, txn, key="n"):
+        self.attempt_count += 1
+        number = int(await txn.get(key) or 0) + 1
+        txn.put(key, str(number))
+        return number
+
+    def start_counting(self, calls):
+        return [self.client.atomically(self.count) for _ in range(calls)]
+
+    def start_stuck_turn(self):
+        """Return a call that has the turn at the counter, and the Deferred that its function waits for."""
+        attempts, stuck = [], Deferred()
+
+        async def conflict_and_wait(txn):
+            attempts.append(await self.count(txn))
+            await (self.client.put("n", "0") if len(attempts) == 1 else stuck)
+
+        call = self.client.atomically(conflict_and_wait)
+        while len(attempts) < 2:
+            self.running.pump(0.01)
+        return call, stuck
+
+    def test_conflicting_calls_need_two_attempts_each_and_lose_no_update(self):
+        numbers = self.result(gatherResults(self.start_counting(30)), seconds=5)
+        self.assertEqual(list(range(1, 31)), sorted(numbers))
+        self.assertLessEqual(self.attempt_count, 2 * 30)
+
+    def test_prefixed_clients_share_the_turns_of_a_key(self):
+        calls = [self.client.prefixed("app/").atomically(self.count) for _ in range(30)]
+        self.result(gatherResults(calls), seconds=5)
+        self.assertLessEqual(self.attempt_count, 2 * 30)
+
+    def test_turns_lose_no_update_of_another_client(self):
+        other = EtcdClient(self.channel, self.running.clock)
+        calls = self.start_counting(10) + [other.atomically(self.count) for _ in range(10)]
+        self.assertEqual(list(range(1, 21)), sorted(self.result(gatherResults(calls), seconds=20)))
+
+    def test_stuck_turn_does_not_hold_up_the_others_for_longer_than_a_turn(self):
+        call, _ = self.start_stuck_turn()
+        self.result(gatherResults(self.start_counting(3)), seconds=2 * TURN_SECONDS_MAX)
+        call.cancel()
+        self.failureResultOf(call, CancelledError)
+
+    def test_failed_turn_releases_the_others_at_once(self):
+        call, stuck = self.start_stuck_turn()
+        others = gatherResults(self.start_counting(3))
+        self.running.pump(0.1)
+        self.assertNoResult(others)
+        stuck.errback(ZeroDivisionError())
+        self.failureResultOf(call, ZeroDivisionError)
+        self.result(others, seconds=TURN_SECONDS_MAX / 2)
+
+    def test_cancelled_waiter_leaves_its_queue(self):
+        call, stuck = self.start_stuck_turn()
+        cancelled, last = self.start_counting(2)
+        self.running.pump(0.1)
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+        stuck.callback(None)
+        self.result(call)
+        self.assertEqual(2, self.result(last, seconds=TURN_SECONDS_MAX / 2))
+
+    def test_nested_call_does_not_wait_for_the_turn_of_its_caller(self):
+        attempts = []
+
+        async def outer(txn):
+            attempts.append(await self.count(txn))
+            if len(attempts) < 3:
+                await self.client.atomically(self.count)
+
+        self.result(self.client.atomically(outer), seconds=TURN_SECONDS_MAX / 2)
+        self.assertEqual([1, 2, 3], attempts)
+
+    def test_call_on_another_key_takes_no_turn(self):
+        call, stuck = self.start_stuck_turn()
+        self.result(self.client.atomically(lambda txn: self.count(txn, "other")), seconds=0.2)
+        stuck.callback(None)
+        self.result(call)

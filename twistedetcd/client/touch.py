@@ -1,0 +1,25 @@
+"""The renewal of an expiring key, whose lease no client keeps alive."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH
+from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest
+
+if TYPE_CHECKING:
+    from twistedetcd.client.client import EtcdClient
+
+
+async def renew_lease_of_key(client: EtcdClient, key: bytes) -> bool:
+    """Renew the lease that a key has, and return whether it had one that was alive."""
+    ended_lease_id = 0
+    while True:
+        records = (await client.range(key, keys_only=True)).kvs
+        lease_id = records[0].lease if records else 0
+        if lease_id in (0, ended_lease_id):  # An expired lease keeps its keys until the leader revokes it.
+            return False
+        response = await client.call(LEASE_KEEPALIVE_RPC_PATH, LeaseKeepAliveRequest(ID=lease_id))
+        if response.TTL > 0:
+            return True
+        ended_lease_id = lease_id  # A put may have given the key another lease since the read.
