@@ -8,7 +8,7 @@ A lease must never expire before the TTL reported to its client has elapsed.  Th
 (the time is an argument) and uses no randomness.
 
 Only the leader knows of renewals, which is why a restart or a change of leader resets each lease's TTL.
-``downtime`` has the one exception, which is for a single embedded member.
+``downtime`` has the one exception, which is for a member without peers.
 
 A renewal does not wait for the leader's disk, unless the same lease is just being granted or revoked.  A
 burst of renewals, or a client that does not read the responses, is slowed down by flow control.  A new leader
