@@ -8,7 +8,7 @@ Python's `logging` would write that as it is, so it could forge a line or contro
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self, cast
 
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
@@ -30,9 +30,10 @@ class EscapedError(Exception):
 class Logger(logger.Logger):  # noqa: TID251
     """A Twisted logger that replaces each unsafe field, or failure, with its escaped text."""
 
-    if TYPE_CHECKING:  # Twisted returns an instance of the subclass, but declares its own class.
-
-        def __get__(self, instance: object, owner: type | None = None) -> Self: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Self:
+        # The source is the class, and never the instance.  Until logging begins, Twisted keeps the last 200
+        # events, and an instance would keep its whole stopped member in memory.
+        return cast(Self, super().__get__(None, owner))
 
     def emit(self, level: logger.LogLevel, format: str | None = None, **fields: object) -> None:
         escaped = {name: safe for name, value in fields.items() if (safe := _escape(value)) is not value}
