@@ -10,6 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from twistedetcd.bridge.thread import ReactorThread
 from twistedetcd.client.channel import connect
 from twistedetcd.client.client import ConnectOptions, EtcdClient
+from twistedetcd.client.waiting import refuse_pickling
 
 ValueT = TypeVar("ValueT")
 
@@ -22,6 +23,8 @@ class PerProcessValue(Generic[ValueT]):
         create: Returns a new value.
         source: What the value is made from.  Resetting that also resets this.
     """
+
+    __reduce__ = refuse_pickling
 
     def __init__(self, create: Callable[[], ValueT], source: PerProcessValue[Any] | None = None) -> None:
         self._value_factory = create

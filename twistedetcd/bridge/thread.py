@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.logs import forward_logs_to_logging, is_background_thread
-from twistedetcd.client.waiting import current_thread_id
+from twistedetcd.client.waiting import current_thread_id, refuse_pickling
 from twistedetcd.errors import (
     CallTimeoutError,
     ClientClosedError,
@@ -50,6 +50,7 @@ class ReactorThread:
     """
 
     _log = Logger()
+    __reduce__ = refuse_pickling
 
     def __init__(self, runs_member: bool = False) -> None:
         if sys.is_finalizing():  # neither an import nor the start of a thread would work

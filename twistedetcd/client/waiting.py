@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from threading import get_ident
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList, FirstError
 from twisted.python import threadable
@@ -73,6 +73,14 @@ def when_garbage_collected(owner: object, clock: Any, release: Callable[[], obje
     finalizer = weakref.finalize(owner, schedule, release)
     finalizer.atexit = False
     return finalizer
+
+
+def refuse_pickling(_: object) -> NoReturn:
+    """Serve as ``__reduce__``, so that the error gives the remedy instead of naming an internal object."""
+    raise TypeError(
+        "a twistedetcd client, or a lock, mirror or other object of a client, cannot be copied or sent to "
+        "another process: pass the endpoints instead, and connect in the child"
+    )
 
 
 def require_reactor_thread(clock: Any) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import pickle
 import shutil
 import signal
 from contextlib import asynccontextmanager
@@ -140,6 +141,14 @@ class ClientSuite:
         self.assertIs(True, await done(client.touch("a")))
         await done(client.atomically(lambda t: t.put("a", "")))
         self.assertEqual([False, False], [await done(client.touch(key)) for key in "ab"])
+
+    @on_all_clients
+    async def test_pickling_for_another_process_says_to_connect_in_the_child(self, client):
+        handles = [client, client.lock("L"), client.mirror("m"), client.election("E")]
+        handles += [client.queue("Q"), client.semaphore("S", limit=1)]
+        for handle in handles:
+            with self.assertRaisesRegex(TypeError, "connect in the child"):
+                pickle.dumps(handle)
 
     @on_all_clients
     async def test_former_lock_holder_fails_guarded_txns_and_cannot_release_the_new_holder(self, client):
