@@ -4,6 +4,7 @@ import subprocess
 from contextlib import chdir
 from pathlib import Path
 
+from twisted.internet.defer import Deferred
 from twisted.logger import globalLogPublisher
 
 from tests.simulation.restoring import test_printed_commands as printed
@@ -91,6 +92,8 @@ class KeyTests(printed.AdviceScenario):
         self.write(b"later")
         self.assertEqual(names, set(self.files))
         self.assertEqual(1, len(self.warnings()))
+        snapshot = Deferred.fromCoroutine(self.assembly(self.machine).backups.take_snapshot())
+        self.assertIn("--backup-key-file", self.failureResultOf(snapshot).getErrorMessage())
 
     def test_member_that_is_restored_by_hand_uploads_nothing_until_it_is_restarted_with_the_key(self):
         self.restore_snapshot_file(key_file="")
