@@ -101,6 +101,16 @@ class DelayTests(QueueCase):
         self.assertFalse(self.job.is_lost)
         self.assert_returns_after(DELAY_SECONDS)
 
+    def test_job_returns_at_once_if_the_delay_passes_before_it_can_be_set(self):
+        send, paused = self.client.txn, Deferred()
+        self.cluster.advance(1)  # The attempt is counted.
+        self.patch(self.client, "txn", lambda *parts: paused.addCallback(lambda _: send(*parts)))
+        releasing = self.release()
+        self.cluster.advance(DELAY_SECONDS + EXPIRY_LAG_SECONDS)
+        paused.callback(None)
+        self.result(releasing)
+        self.assertEqual((False, self.key), (self.job.is_lost, self.take_now().key))
+
     def test_lost_claim_sets_no_delay_and_leaves_its_successor_alone(self):
         revoke = LeaseRevokeRequest(ID=self.job.lease.id)
         self.result(self.other.call("/etcdserverpb.Lease/LeaseRevoke", revoke))
