@@ -18,6 +18,7 @@ from twistedetcd.errors import (
     InvalidAuthTokenError,
     NoLeaderError,
     TooManyRequestsError,
+    UnsentTimeoutError,
     UserEmptyError,
 )
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse, AuthUserChangePasswordRequest
@@ -63,6 +64,21 @@ class LoginTests(ChannelCase):
             self.handlers[PUT_PATH] = failing_with(*[rejection] * 99)
             self.error_of(self.call(), type(rejection))
             self.assertLessEqual(self.logins - before, LOGINS_PER_CALL_MAX + 2)
+
+    def test_stale_token_without_time_for_a_login_is_a_timeout_that_names_its_cause(self) -> None:
+        self.channel = self.open(1)
+        self.response_of(self.call())
+        self.handlers[PUT_PATH] = lambda *request: self.clock.callLater(
+            0.99, failing_with(InvalidAuthTokenError()), *request
+        )
+        error = self.error_of(self.call(PUT_PATH, 1.0), UnsentTimeoutError)
+        self.assertIn(InvalidAuthTokenError.message, str(error))
+
+    def test_stale_token_that_the_client_cannot_replace_is_no_timeout(self) -> None:
+        self.channel = self.open(password="")
+        self.channel.authenticator.token = "given"
+        self.handlers[PUT_PATH] = failing_with(*[AuthOldRevisionError()] * 1000)
+        self.error_of(self.call(), AuthOldRevisionError, CALL_SECONDS)
 
     def test_login_uses_a_new_password_only_after_the_client_has_changed_its_own(self) -> None:
         path = "/etcdserverpb.Auth/UserChangePassword"
