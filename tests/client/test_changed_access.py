@@ -1,5 +1,7 @@
 """Watches, mirrors and locks after a member has ended their stream because its user's access changed."""
 
+from pathlib import Path
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended
@@ -11,8 +13,8 @@ from twistedetcd.testing.cluster import SimulatedCluster
 class ChangedAccessTests(SynchronousTestCase):
     """``ann`` has a watch and a mirror, and waits for a lock that root holds."""
 
-    def setUp(self):
-        self.cluster = SimulatedCluster(3, ["--bcrypt-cost=4"])
+    def setUp(self, *flags):
+        self.cluster = SimulatedCluster(3, ["--bcrypt-cost=4", *flags])
         self.addCleanup(self.cluster.close)
         self.result = self.cluster.result
         self.root, self.ann = self.cluster.client("root", "root"), self.cluster.client("ann", "ann")
@@ -71,3 +73,33 @@ class ChangedAccessTests(SynchronousTestCase):
         self.begin_waiting(self.ann)
         self.result(self.root.revoke_role("ann", "root"))
         self.assert_all_fail(errors.PermissionDeniedError)
+
+    def test_client_of_a_deleted_user_fails(self):
+        self.result(self.root.enable_auth())
+        self.begin_waiting(self.ann)
+        self.result(self.root.delete_user("ann"))
+        self.assert_all_fail(errors.AuthFailedError)
+
+
+class ChangedAccessWithJWTsTests(ChangedAccessTests):
+    """Any change of users or roles makes every JWT stale."""
+
+    def setUp(self):
+        secret = Path(self.mktemp()).absolute()
+        secret.write_text("s" * 32)
+        super().setUp(f"--auth-token=jwt,sign-method=HS256,priv-key={secret}")
+
+    def test_client_outlasts_changes_of_other_users_that_follow_each_login(self):
+        self.result(self.root.enable_auth())
+        authenticator = self.ann.channel.authenticator
+        log_in = authenticator.log_in
+
+        def log_in_before_a_change(*arguments):
+            return log_in(*arguments).addCallback(lambda _: self.root.change_password("root", "root"))
+
+        changes = self.patch(authenticator, "log_in", log_in_before_a_change)
+        self.begin_waiting(self.ann)
+        self.cluster.advance(self.ann.channel.call_seconds + 1)
+        changes.restore()
+        self.cluster.advance(3)
+        self.assert_all_resume()

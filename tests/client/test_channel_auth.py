@@ -54,7 +54,7 @@ class LoginTests(ChannelCase):
         self.assertNotIn("outcome", str(error))
 
     def test_stale_token_causes_a_limited_number_of_new_logins(self) -> None:
-        for rejection in (InvalidAuthTokenError(), AuthOldRevisionError(), UserEmptyError()):
+        for rejection in (InvalidAuthTokenError(), UserEmptyError()):
             self.handlers.pop(PUT_PATH, None)
             self.response_of(self.call())
             before = self.logins
@@ -64,6 +64,13 @@ class LoginTests(ChannelCase):
             self.handlers[PUT_PATH] = failing_with(*[rejection] * 99)
             self.error_of(self.call(), type(rejection))
             self.assertLessEqual(self.logins - before, LOGINS_PER_CALL_MAX + 2)
+
+    def test_changes_of_users_cause_new_logins_until_the_deadline(self) -> None:
+        self.handlers[PUT_PATH] = failing_with(*[AuthOldRevisionError()] * 3 * LOGINS_PER_CALL_MAX)
+        self.response_of(self.call())
+        self.handlers[PUT_PATH] = failing_with(*[AuthOldRevisionError()] * 1000)
+        error = self.error_of(self.call(), UnsentTimeoutError, CALL_SECONDS)
+        self.assertIn(AuthOldRevisionError.message, str(error))
 
     def test_stale_token_without_time_for_a_login_is_a_timeout_that_names_its_cause(self) -> None:
         self.channel = self.open(1)
