@@ -134,6 +134,31 @@ class RestoreTests(SynchronousTestCase):
         self.cluster.advance(5)
         self.assertEqual(([b"m/new"], True), (list(mirror.records), mirror.is_connected))
 
+    def test_small_mirror_notices_one_edited_value_in_a_store_that_was_filled_again(self):
+        self.back_up()
+        for key, value in (("m/edited", "old"), ("m/last", "new")):
+            self.result(self.client.put(key, value))
+        mirrors = [self.client.mirror(*prefix("m/")), self.client.prefixed("m/").mirror(*prefix(""))]
+        self.refill_while_cut_off(*["noise"] * 20, "m/edited", "m/last")
+        self.cluster.advance(5)
+        for mirror in mirrors:
+            self.assertEqual([b"new", b"new"], [record.value for record in mirror.records.values()])
+
+    def test_small_mirror_gets_each_event_that_it_has_missed_in_the_same_store(self):
+        for key in ("m/kept", "m/changed", "m/deleted"):
+            self.result(self.client.put(key, "old"))
+        events = aiter(self.client.mirror(*prefix("m/")))
+        for _ in range(3):
+            self.result(anext(events))
+        dial = self.patch(self.client.channel, "open", lambda *_: Mock(ended=fail(errors.NoLeaderError())))
+        self.restart()
+        other = self.cluster.client()
+        self.result(other.delete("m/deleted"))
+        for key in ("m/changed", "m/changed", "m/added"):
+            self.result(other.put(key, "new"))
+        dial.restore()
+        self.assertEqual([5, 6, 7, 8], [self.result(anext(events)).kv.mod_revision for _ in range(4)])
+
     def restart(self):
         self.cluster.crash("m1")
         self.cluster.heal()
