@@ -45,12 +45,12 @@ class RescueTests(CtlCase):
     def values(self):
         return self.run_ok("get /a/ --prefix --print-value-only").split()
 
-    def finish_as_printed(self, errors):
+    def finish_as_printed(self, errors, compacted_revision=7):
         def last_command(text):
             return text.rpartition("\n  etcdctl ")[2].splitlines()[0]
 
         self.outcomes.clear()
-        self.run_ok("compaction 7")
+        self.run_ok(f"compaction {compacted_revision}")
         before, plan = self.values(), self.run_ok(last_command(errors))
         self.assertEqual(before, self.values())
         self.assertIn("Reverted", self.run_line(last_command(plan)).output)
@@ -90,6 +90,13 @@ class RescueTests(CtlCase):
         self.run_ok("put /a/2 newer")
         self.finish_as_printed(result.errors)
         self.assertEqual(["x", "newer", "z", "o"], self.values())
+
+    def test_printed_command_spares_a_newer_write_although_the_history_is_compacted(self):
+        self.outcomes = [None, CorruptError]
+        errors = self.run_line(UNDO).errors
+        self.run_ok("put /a/3 newer")
+        self.finish_as_printed(errors, compacted_revision=8)
+        self.assertEqual(["x", "y", "newer", "o"], self.values())
 
     def test_dump_exists_while_the_command_waits_and_stays_after_an_interrupt(self):
         self.patch(revert_rescue, "RETRY_INTERVAL_SECONDS", 500)
