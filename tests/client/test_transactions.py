@@ -139,6 +139,26 @@ class TurnTests(ClientCase):
         self.result(self.client.atomically(outer), seconds=TURN_SECONDS_MAX / 2)
         self.assertEqual([1, 2, 3], attempts)
 
+    def test_call_commits_while_the_turn_has_not_begun_to_read(self):
+        attempts, preparation = [], Deferred()
+
+        async def prepare_and_count(txn):
+            attempts.append(txn)
+            if len(attempts) > 1:
+                await preparation
+            number = await self.count(txn)
+            if len(attempts) == 1:
+                await self.client.put("n", "10")
+            return number
+
+        call = self.client.atomically(prepare_and_count)
+        while len(attempts) < 2:
+            self.running.pump(0.01)
+        self.assertEqual(11, self.result(self.client.atomically(self.count), seconds=TURN_SECONDS_MAX / 2))
+        preparation.callback(None)
+        self.assertEqual(12, self.result(call))
+        self.assertEqual(2, len(attempts))
+
     def test_call_on_another_key_takes_no_turn(self):
         call, stuck = self.start_stuck_turn()
         self.result(self.client.atomically(lambda txn: self.count(txn, "other")), seconds=0.2)
