@@ -2,6 +2,7 @@
 
 from tests.simulation.restore_scenario import RestoreScenario
 from twistedetcd.backup.names import CHECKSUM_SUFFIX
+from twistedetcd.runtime.joining.restoring.target_work import WatchedTarget
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
 
 ADVICE = "restart the seeds with --restore-if-empty"
@@ -27,6 +28,18 @@ class MissingFlagTests(RestoreScenario):
         self.backups.storage_by_machine = dict.fromkeys(self.machines, MemoryTarget())
         for machine in self.machines:
             machine.kill()
+        self.assert_forms_empty_cluster()
+
+    def test_wait_outlasts_an_unmounted_target_and_ends_once_its_directory_is_empty(self):
+        def fail(target):
+            raise FileNotFoundError("the directory does not exist")
+
+        self.lose_all_without_flag()
+        self.assert_waits(ADVICE)
+        unmounted = self.patch(WatchedTarget, "require_target", fail)
+        self.files.clear()
+        self.assert_waits(ADVICE)
+        unmounted.restore()
         self.assert_forms_empty_cluster()
 
     def test_backup_of_the_last_seed_holds_back_a_first_seed_that_has_the_flag_and_an_empty_target(self):
