@@ -71,8 +71,9 @@ CHECKS: dict[str, HealthCheck] = {
     "storage": lambda member: member.stall_monitor.reason(),
     "applier": lambda member: member.clustering.applier_activation.not_ready_reason(),
     "authentication": lambda member: member.root_password_setup.not_ready_reason(),
+    "rivals": lambda member: member.rival_wait_reason(),
 }
-_CHECKS_HIDDEN_WHEN_PASSING = {"storage", "applier", "authentication"}
+_CHECKS_HIDDEN_WHEN_PASSING = {"storage", "applier", "authentication", "rivals"}
 """Checks that etcd lacks. They are listed only when they fail, so that a healthy response is like etcd's."""
 
 
@@ -147,6 +148,8 @@ class HealthPage(Page):
             return f"APPLIER NOT ACTIVE:{waiting}"
         if not serializable and (waiting := await run_health_check("authentication", self._member)):
             return f"AUTHENTICATION NOT ENABLED:{waiting}"
+        if not serializable and (waiting := await run_health_check("rivals", self._member)):
+            return f"NOT SERVING:{waiting}"
         reason = await run_health_check(
             "serializable_read" if serializable else "linearizable_read", self._member
         )

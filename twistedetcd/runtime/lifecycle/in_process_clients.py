@@ -12,7 +12,6 @@ from twistedetcd.client.client import EtcdClient
 from twistedetcd.errors import StoppedError
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.runtime.lifecycle.member_host import MemberHost, OpenMember
-from twistedetcd.server.auto.messages import State as AutoState
 from twistedetcd.server.member import EtcdServer
 
 
@@ -65,7 +64,7 @@ class InProcessClients:
         """Connect a new client to the member, or close it if the member is not running."""
         opened, channel = self._get_member(), client.channel
         assert isinstance(channel, InProcessChannel), "see create"
-        if opened is not None and not self._is_in_outage and not _may_have_rival(opened):
+        if opened is not None and not self._is_in_outage and not opened.assembly.member.rival_wait_reason():
             channel.attach(*_in_process_target(opened))
             if opened.assembly.member.must_hold_clients:
                 if self._may_hold_calls:
@@ -121,12 +120,6 @@ class InProcessClients:
     def _channels(self) -> list[InProcessChannel]:
         channels = (client.channel for client in self._clients)
         return [channel for channel in channels if isinstance(channel, InProcessChannel)]
-
-
-def _may_have_rival(opened: OpenMember) -> bool:
-    """Return whether a restored or recovered member must not serve yet, because it may have a rival."""
-    auto_membership = opened.assembly.auto_membership
-    return auto_membership is not None and auto_membership.status().state == AutoState.HELD
 
 
 def _in_process_target(opened: OpenMember) -> tuple[Mapping[bytes, Method], EtcdServer | None]:
