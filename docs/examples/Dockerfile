@@ -1,6 +1,6 @@
 # docker build -t twistedetcd -f docs/examples/Dockerfile .
-# docker run -v etcd:/var/lib/etcd -p 2379:2379 twistedetcd
 # A minimal example; deploy/Dockerfile builds an image that replaces etcd's. Prefer that one.
+# Run either as docs/deployment.md shows.
 # BTrees has no wheel for Python 3.15, and the slim images have no compiler.
 FROM python:3.14-slim
 COPY . /usr/src/twistedetcd
@@ -9,6 +9,8 @@ RUN pip install --no-cache-dir /usr/src/twistedetcd \
 USER etcd
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
+# These turn on the conventions of that image, so that a new store needs a password.
+ENV TWISTEDETCD_DEFAULT_DATA_DIRS=/var/lib/etcd/data ALLOW_NONE_AUTHENTICATION=no
 EXPOSE 2379 2380
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["python", "-c", \

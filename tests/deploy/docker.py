@@ -64,7 +64,7 @@ class DockerCase(SandboxCase):
                 self.assertEqual(expected, output)
 
     def build_image(self) -> None:
-        [(build, _), _] = steps_of("deployment.md", "Docker")
+        [(build, _), *_] = steps_of("deployment.md", "Docker")
         self.shell(f"cd {shlex.quote(str(ROOT))}", build)
 
     def inspect(self, container: str) -> Any:

@@ -12,7 +12,9 @@ from tests.deploy import artifacts
 from tests.deploy.load import Load
 from tests.deploy.sandbox import Sandbox, SandboxCase, eventually
 from tests.interop.containers import DEPLOY
+from tests.interop.fork_server import ROOT
 from tests.interop.procedures import OMITTED, steps_of
+from tests.interop.releases import RELEASES
 from tests.interop.servers import script
 
 CHART = DEPLOY / "helm" / "twistedetcd"
@@ -86,15 +88,14 @@ class KubernetesCase(SandboxCase):
         self.wait_for_rollout()
 
     def follow(self, page: str, heading: str) -> None:
-        """Run a section's commands, except for Docker's, and check the output that it shows."""
+        """Run a section's commands, and check the output that it shows."""
         for command, expected in steps_of(page, heading):
             words = [str(CHART) if word == "CHART" else word for word in shlex.split(command)]
             if words[:2] == ["kubectl", "exec"]:  # a person would see that the pod is still starting
                 self.kubectl("wait", "--for=condition=Ready", f"pod/{words[2]}", "--timeout=5m")
-            if words[0] != "docker":
-                output = self.sandbox.run(*words)
-                if expected not in ("", OMITTED):
-                    self.assertEqual(expected, output)
+            output = self.sandbox.run(*words)
+            if expected not in ("", OMITTED):
+                self.assertEqual(expected, output)
 
     def pods(self) -> dict[str, Any]:
         found = json.loads(self.kubectl("get", "pods", "--output=json"))["items"]
@@ -165,3 +166,19 @@ class KubernetesCase(SandboxCase):
         for name in members:
             stored = self.etcdctl("get", "load/", "--prefix", "--keys-only", pod=name).split()
             self.assertEqual(set(), set(keys) - set(stored), name)
+
+
+class InstallingCase(KubernetesCase):
+    """Each test installs a cluster of its own.  The node has the last release's image too."""
+
+    def images(self) -> list[Path]:
+        return [*super().images(), artifacts.release(RELEASES[-1]) / "image.tar"]
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.sandbox.run("helm", "uninstall", "etcd", "--ignore-not-found")
+        self.kubectl("delete", "pods,pvc", "--all")
+
+    def install_last_release(self, *values: str) -> None:
+        chart = artifacts.release(RELEASES[-1]) / "source" / CHART.relative_to(ROOT)
+        self.deploy("install", *values, f"image.repository={artifacts.RELEASED_REPOSITORY}", chart=chart)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import shutil
 import signal
+from importlib.util import find_spec
+from pathlib import Path
 
 import yaml
 
@@ -18,6 +20,7 @@ from tests.interop.releases import RELEASES
 from tests.interop.servers import reference_etcd, reference_series
 
 PAGE = "deployment.md"
+PASSWORD = "hunter2"
 COMPOSE_FILE = (DEPLOY / "compose.yaml").read_text()
 BITNAMI_DOCKERFILE = f"""
 FROM debian:bookworm-slim
@@ -27,6 +30,14 @@ USER {BITNAMI_USER[0]}
 CMD ["etcd", "--data-dir={BITNAMI}/data"]
 """
 """Stands in for Bitnami's image, which would need a registry: Go etcd, with that user and directory."""
+APPLICATION = """
+import subprocess
+
+def application(environ, start_response):
+    output = subprocess.check_output(["etcdctl", "put", "key", "value"])
+    start_response("200 OK", [])
+    return [output]
+"""
 
 
 def compose_procedure(introduction: str) -> tuple[str, str]:
@@ -38,10 +49,15 @@ def compose_procedure(introduction: str) -> tuple[str, str]:
 class DockerTests(DockerCase):
     """The tests are in one class, because each class would build the image again."""
 
+    def manuals_commands(self, options: str = "") -> str:
+        """Return the commands that run a member with `PASSWORD`, and with further options of `docker run`."""
+        [_, (read, _), (command, _)] = steps_of(PAGE, "Docker")
+        return f"{read} <<< '{PASSWORD}'\n" + command.replace("docker run", f"docker run {options}")
+
     def run_container(self, options: str = "") -> str:
         """Run the manual's container in the background, and return its ID once it serves."""
-        [_, (command, _)] = steps_of(PAGE, "Docker")
-        container = self.shell(command.replace("docker run", f"docker run --detach {options}")).strip()
+        container = self.shell(self.manuals_commands(f"--detach {options}")).strip()
+        self.login = (f"--user=root:{PASSWORD}",)
         self.wait_for_member()
         return container
 
@@ -57,6 +73,49 @@ class DockerTests(DockerCase):
     def test_manuals_command_builds_the_image_with_buildkit(self) -> None:
         comments = self.shell("docker history --format='{{.Comment}}' twistedetcd")
         self.assertIn("buildkit.dockerfile", comments)
+
+    def test_manuals_container_requires_a_login(self) -> None:
+        self.run_container()
+        self.login = ()
+        self.assert_login_is_required("127.0.0.1:2379")
+
+    def test_only_a_new_store_needs_a_password_or_consent(self) -> None:
+        [consent] = re.findall(r"`(-e ALLOW_NONE\S+)`", section(DOCS / PAGE, "Docker"))
+
+        def commands(options: str) -> str:
+            return re.sub(r"-e ETCD_ROOT_PASSWORD=\S+", options, self.manuals_commands())
+
+        for options in ("", "-e ETCD_ROOT_PASSWORD="):
+            error = self.assertRaises(CommandError, self.shell, commands(options))
+            self.assertIn("set a password", str(error))
+        for options, key in ((consent, "first"), ("", "second")):
+            container = self.shell(commands(f"--detach {options}")).strip()
+            self.wait_for_member()
+            self.etcdctl(f"put {key} value")
+            keys = self.etcdctl("get a z --keys-only").split()
+            self.shell(f"docker rm --force {container}")
+        self.assertEqual(["first", "second"], keys)
+
+    def test_application_runs_with_a_member_that_needs_no_password(self) -> None:
+        # Mounting the application spares a second build of the image.
+        packages = self.sandbox.home / "packages"
+        for module in ("gunicorn", "packaging"):
+            shutil.copytree(Path(find_spec(module).origin).parent, packages / module)
+        (packages / "shop").mkdir()
+        (packages / "shop/wsgi.py").write_text(APPLICATION)
+        program = self.sandbox.home / "gunicorn"
+        program.write_text('#!/bin/sh\nPYTHONPATH=/srv exec /opt/twistedetcd/bin/python -m gunicorn "$@"\n')
+        program.chmod(0o755)
+        options = f"--detach -v {packages}:/srv -v {program}:/opt/twistedetcd/bin/gunicorn"
+        text = section(DOCS / PAGE, "An application and its member")
+        [command] = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
+        container = self.shell(command.replace("docker run", f"docker run {options}")).strip()
+        fetch = (
+            "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8000').read().decode(), end='')"
+        )
+        self.assertEqual("OK\n", eventually(lambda: self.sandbox.run("python3", "-c", fetch), "gunicorn"))
+        self.shell(f"docker stop {container}")
+        self.assertEqual("0\n", self.shell(f"docker wait {container}"))
 
     def test_volume_keeps_the_writes_through_stop_kill_restart_and_removal(self) -> None:
         container = self.run_container()
@@ -82,7 +141,9 @@ class DockerTests(DockerCase):
         self.etcdctl("defrag")  # creates files
         self.shell(f"docker restart {container}")
         self.wait_for_member()
-        self.assertEqual("key\nvalue\n", self.shell(f"docker exec {container} etcdctl get key"))
+        self.assertEqual(
+            "key\nvalue\n", self.shell(f"docker exec {container} etcdctl {self.login[0]} get key")
+        )
         owners = self.shell(f"docker exec {container} find /var/lib/etcd/data -printf '%U:%G\\n'")
         self.assertEqual({"1000:1000"}, set(owners.split()))
         self.assertNotIn('"level":"error"', self.shell(f"docker logs {container} 2>&1"))

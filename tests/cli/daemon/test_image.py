@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,8 @@ from twistedetcd.cli.daemon import image
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError
 
-ENTRY_POINT = Path(__file__).resolve().parents[3] / "deploy/entrypoint.sh"
+ROOT = Path(__file__).resolve().parents[3]
+ENTRY_POINT = ROOT / "deploy/entrypoint.sh"
 
 
 class ImageTests(SynchronousTestCase):
@@ -103,17 +105,23 @@ class ImageTests(SynchronousTestCase):
         refusal = self.refusal(ETCD_CONFIG_FILE=str(self.file), ETCD_CFG_AUTO_TLS="true")
         self.assertIn(f"move ETCD_CFG_AUTO_TLS to {self.file}", refusal)
 
-    def test_empty_password_variable_gets_a_warning_unless_there_is_a_file(self) -> None:
-        [warning] = self.configure(ETCD_ROOT_PASSWORD="").warnings
-        self.assertIn("ETCD_ROOT_PASSWORD is empty", warning)
+    def test_empty_password_variable_is_no_consent_to_anonymous_clients(self) -> None:
+        for consent in ({}, {"ALLOW_NONE_AUTHENTICATION": ""}):
+            self.assertIn("ETCD_ROOT_PASSWORD is empty", self.refusal(ETCD_ROOT_PASSWORD="", **consent))
+        self.assertEqual((), self.configure(ETCD_ROOT_PASSWORD="", ALLOW_NONE_AUTHENTICATION="yes").warnings)
         self.assertEqual((), self.configure(ETCD_ROOT_PASSWORD="", ETCD_ROOT_PASSWORD_FILE="b").warnings)
-        self.assertEqual((), self.configure().warnings)
 
-    def test_password_variable_applies_unless_it_is_empty_or_there_is_a_file(self) -> None:
+    def test_existing_store_starts_with_a_warning_if_the_password_variable_is_empty(self) -> None:
+        self.add_data(self.ours)
+        config = self.configure(ETCD_ROOT_PASSWORD="")
+        self.assertEqual("", config.root_password)
+        [warning] = config.warnings
+        self.assertIn("ETCD_ROOT_PASSWORD is empty", warning)
+
+    def test_password_variable_applies_unless_there_is_a_file(self) -> None:
         config = self.configure(ETCD_ROOT_PASSWORD="hunter2\n")
         self.assertEqual("hunter2", config.root_password)
         self.assertEqual((), config.warnings)
-        self.assertEqual("", self.configure(ETCD_ROOT_PASSWORD="").root_password)
         self.assertEqual(
             "", self.configure(ETCD_ROOT_PASSWORD="a", ETCD_ROOT_PASSWORD_FILE="b").root_password
         )
@@ -122,12 +130,20 @@ class ImageTests(SynchronousTestCase):
     def test_empty_cluster_without_a_password_is_refused_only_if_anonymous_clients_are_forbidden(
         self,
     ) -> None:
-        for value in ("no", "False", "0"):
+        for value in ("no", "False", "0", "off"):
             for password in ({}, {"ETCD_ROOT_PASSWORD": ""}):
                 refusal = self.refusal(ALLOW_NONE_AUTHENTICATION=value, **password)
-                self.assertRegex(refusal, "ALLOW_NONE_AUTHENTICATION.*ETCD_ROOT_PASSWORD")
-        for value in ("yes", ""):
+                self.assertRegex(refusal, "ETCD_ROOT_PASSWORD.*ALLOW_NONE_AUTHENTICATION=yes")
+        for value in ("yes", "True", "1", ""):
             self.assertEqual((), self.configure(ALLOW_NONE_AUTHENTICATION=value).warnings)
+
+    def test_example_image_needs_a_password_for_a_new_store(self) -> None:
+        [line] = re.findall(r"^ENV (.*)", (ROOT / "docs/examples/Dockerfile").read_text(), re.MULTILINE)
+        variables = dict(word.split("=") for word in line.split())
+        self.assertIn(image.DATA_DIRS_VARIABLE, variables)
+        variables["ETCD_DATA_DIR"] = str(self.ours)
+        self.assertIn("set a password", self.refusal(**variables))
+        self.assertEqual("a", self.configure(ETCD_ROOT_PASSWORD="a", **variables).root_password)
 
     def outcome_without_anonymous_clients(self, *flags: str, **variables: str) -> str:
         try:
@@ -187,24 +203,34 @@ class ImageTests(SynchronousTestCase):
 
 
 class EntryPointTests(SynchronousTestCase):
-    def client_urls(self, listen: str, advertise: str, *arguments: str) -> list[str]:
-        """Run the entry point with a fake server, and return the URLs that the server receives."""
+    def received(self, name: str, *arguments: str, **variables: str) -> str:
+        """Run the entry point with a fake server, and return a variable that the server receives."""
         programs = Path(self.mktemp()).absolute()
         programs.mkdir()
-        for name, script in (
-            ("twistedetcd", 'echo "$ETCD_LISTEN_CLIENT_URLS"; echo "$ETCD_ADVERTISE_CLIENT_URLS"'),
-            ("id", "echo 1001"),
-        ):
-            (programs / name).write_text(f"#!/bin/sh\n{script}\n")
-            (programs / name).chmod(0o755)
-        environment = {
-            "PATH": str(programs),
-            "ETCD_LISTEN_CLIENT_URLS": listen,
-            "ETCD_ADVERTISE_CLIENT_URLS": advertise,
-        }
+        for program, script in (("twistedetcd", f'echo "${name}"'), ("id", "echo 1001")):
+            (programs / program).write_text(f"#!/bin/sh\n{script}\n")
+            (programs / program).chmod(0o755)
+        environment = {"PATH": str(programs), **variables}
         return subprocess.check_output(
             ["/bin/sh", ENTRY_POINT, *arguments], env=environment, text=True
-        ).splitlines()
+        ).strip()
+
+    def client_urls(self, listen: str, advertise: str, *arguments: str) -> list[str]:
+        variables = {"ETCD_LISTEN_CLIENT_URLS": listen, "ETCD_ADVERTISE_CLIENT_URLS": advertise}
+        return [self.received(name, *arguments, **variables) for name in variables]
+
+    def test_anonymous_clients_need_consent_only_where_the_image_chooses_the_client_url(self) -> None:
+        name = image.ALLOW_NONE_VARIABLE
+        for arguments, variables, expected in (
+            ([], {}, "no"),
+            ([], {name: "", "ETCD_LISTEN_CLIENT_URLS": ""}, "no"),
+            ([], {name: "yes"}, "yes"),
+            ([], {"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379"}, ""),
+            ([], {"ETCD_CONFIG_FILE": "etcd.yaml"}, ""),
+            (["--name=m1"], {}, ""),
+            (["run", "--", "gunicorn"], {}, ""),
+        ):
+            self.assertEqual(expected, self.received(name, *arguments, **variables), (arguments, variables))
 
     def test_run_is_an_argument_of_the_server(self) -> None:
         self.assertEqual(["", ""], self.client_urls("", "", "run", "--", "gunicorn"))

@@ -41,6 +41,7 @@ OTHER_VALUES = (
     "topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule",
 )
 MONITORING = ("podMonitor.enabled=true", "prometheusRule.enabled=true")
+ANONYMOUS = "auth.allowAnonymous=true"
 PRIVATE_VARIABLE = "ETCD_PEER_NETWORK_IS_PRIVATE"
 SELECTOR = {"app.kubernetes.io/name": "twistedetcd", "app.kubernetes.io/instance": "etcd"}
 
@@ -293,6 +294,10 @@ class APIServerTests(SynchronousTestCase):
             self.cluster.create(self.pod(name))
             self.set_ready(name, True)
 
+    def create_claim(self, name: str) -> None:
+        [claim] = render_object("StatefulSet")["spec"]["volumeClaimTemplates"]
+        self.cluster.request("POST", "persistentvolumeclaims", {**claim, "metadata": {"name": name}})
+
     def parent_chart(self, chart: Path, *aliases: str) -> Path:
         parent = Path(self.mktemp()).absolute()
         shutil.copytree(chart, parent / "charts" / "twistedetcd")
@@ -318,8 +323,29 @@ class APIServerTests(SynchronousTestCase):
         request = RangeRequest(key=b"/registry/namespaces/store")
         self.assertEqual(1, self.cluster.store.call("/etcdserverpb.KV/Range", request).count)
 
+    def test_only_a_new_store_needs_a_login_or_consent(self) -> None:
+        certificates, no_policy = "tls.clientSecret=client", "networkPolicy.enabled=false"
+        for values in ([], ["backup.claim=backups"], [certificates, "tls.clientCertAuth=false"]):
+            self.assert_refused(ANONYMOUS, *values)
+        self.assert_refused("tls.clientSecret would protect nothing", certificates, no_policy)
+        for values in (
+            ["auth.rootPasswordSecret=root"],
+            [certificates],
+            [certificates, no_policy, "tls.peerSecret=peer"],
+            [certificates, no_policy, ANONYMOUS],
+        ):
+            self.cluster.helm("install", *RELEASE, "--dry-run=server", f"--set={','.join(values)}")
+
+        self.upgrade(ANONYMOUS)
+        self.cluster.kubectl("delete", "statefulset", "etcd")  # as before a restore, which deletes all claims
+        self.upgrade()
+        self.cluster.helm("uninstall", "etcd", "--namespace=store")
+        self.assert_refused(ANONYMOUS)
+        self.create_claim("data-etcd-1")
+        self.upgrade()
+
     def test_upgrade_refuses_to_scale_down_over_a_ready_member(self) -> None:
-        self.upgrade("replicas=5")
+        self.upgrade("replicas=5", ANONYMOUS)
         self.create_ready_pods("etcd-4")
         self.upgrade("replicas=5")
         self.assert_refused("would stop the voter etcd-4", "replicas=3")
@@ -328,7 +354,7 @@ class APIServerTests(SynchronousTestCase):
         self.assertEqual(3, self.installed()["spec"]["replicas"])
 
     def test_upgrade_restarts_no_member_while_another_is_down_unless_it_repairs_that_one(self) -> None:
-        self.upgrade()
+        self.upgrade(ANONYMOUS)
         self.upgrade("podAnnotations.change=1")  # no pod is ready, so there is no quorum to lose
         self.create_ready_pods("etcd-1", "etcd-2")
         self.upgrade("podAnnotations.change=1", "repairRevision=1")  # restarts nothing
@@ -343,7 +369,7 @@ class APIServerTests(SynchronousTestCase):
         self.assertEqual({"change": "3"}, self.installed()["spec"]["template"]["metadata"]["annotations"])
 
     def test_upgrade_can_repair_several_pods(self) -> None:
-        self.upgrade("replicas=5", "antiAffinity=required")
+        self.upgrade("replicas=5", "antiAffinity=required", ANONYMOUS)
         self.create_ready_pods("etcd-0", "etcd-1", "etcd-2")  # there are only three nodes
         self.assert_refused("not ready: etcd-3, etcd-4;", "replicas=5")
         self.upgrade("replicas=5", "repairRevision=2")
@@ -368,8 +394,7 @@ class APIServerTests(SynchronousTestCase):
         self.assert_refused("the seeds are fixed at installation", "tls.peerSecret=")
 
     def test_installation_refuses_to_leave_the_claim_of_a_member_unused(self) -> None:
-        [claim] = render_object("StatefulSet")["spec"]["volumeClaimTemplates"]
-        self.cluster.request("POST", "persistentvolumeclaims", {**claim, "metadata": {"name": "data-etcd-4"}})
+        self.create_claim("data-etcd-4")
         self.assert_refused("would not start the member on the claim data-etcd-4")
         self.upgrade("replicas=5")
         self.upgrade("replicas=3")  # the claims are deleted after scaling down
@@ -404,6 +429,7 @@ class APIServerTests(SynchronousTestCase):
         uid = self.installed()["metadata"]["uid"]
         self.upgrade(chart=self.parent_chart(CHART, "first"), reuse=True)
         parent = self.parent_chart(CHART, "first", "second")
-        self.upgrade("second.nameOverride=two", chart=parent)
+        self.assert_refused(ANONYMOUS, "second.nameOverride=two", chart=parent)
+        self.upgrade("second.nameOverride=two", f"second.{ANONYMOUS}", chart=parent)
         self.assertEqual(uid, self.installed()["metadata"]["uid"])
         self.assert_refused("from etcd-two to etcd-other", "second.nameOverride=other", chart=parent)

@@ -29,6 +29,7 @@ from tests.tiers import if_long
 
 DATA = "/var/lib/etcd"
 PKI = "/etc/kubernetes/pki/etcd"
+ANONYMOUS = {"ALLOW_NONE_AUTHENTICATION": "yes"}
 EXAMPLE_USER = (999, 999)
 """The user that docs/examples/Dockerfile creates."""
 
@@ -132,7 +133,7 @@ class EntryPointTests(ContainerCase):
     def test_any_user_runs_either_backend_with_settings_from_the_environment(self) -> None:
         for backend in ("lmdb", "berkeleydb"):
             volume = self.image_volume(backend)
-            environment = {"ETCD_DATA_DIR": f"{DATA}/other", "ETCD_BACKEND": backend}
+            environment = {"ETCD_DATA_DIR": f"{DATA}/other", "ETCD_BACKEND": backend, **ANONYMOUS}
             sandbox = Sandbox(self.add_host()[0], (54321, 0), environment, {DATA: volume})
             container = self.start(sandbox, self.image["Entrypoint"])
             container.wait_for_probe(2379, "/readyz")
@@ -176,7 +177,7 @@ class EntryPointTests(ContainerCase):
         commands = [entry_point, [*entry_point, "--log-level=info"], ["etcd"]]
         for name, first in (("data", commands[0]), ("m1.etcd", commands[2])):
             volume = self.image_volume(name)
-            sandbox = Sandbox(host, environment={"ETCD_NAME": "m1"}, mounts={DATA: volume})
+            sandbox = Sandbox(host, environment={"ETCD_NAME": "m1", **ANONYMOUS}, mounts={DATA: volume})
             for command in (first, *(other for other in commands if other != first)):
                 container = self.start(sandbox, command)
                 container.wait_for_probe(2379, "/readyz")
