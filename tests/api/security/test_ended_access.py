@@ -21,7 +21,7 @@ LEASE = "/etcdserverpb.Lease/"
 
 
 class OldJWTTests(GuardCase):
-    """``ann`` has the root role, and a JWT."""
+    """``ann`` has the root role, and a JWT without the claim ``credential``, as etcd issues it."""
 
     def setUp(self):
         super().setUp()

@@ -77,7 +77,7 @@ class WaitingReadRules:
     def test_read_is_refused_after_its_password_has_changed(self):
         calls = self.postpone_reads()
         self.auth.change_password("ann", b"other")
-        self.assertEqual([self.revoked_token_error.message] * len(READS), self.repeat(calls))
+        self.assertEqual([InvalidAuthTokenError.message] * len(READS), self.repeat(calls))
 
     def test_list_of_leases_is_refused_after_the_password_of_an_administrator_has_changed(self):
         self.auth.grant_role("ann", "root")
@@ -85,7 +85,7 @@ class WaitingReadRules:
         self.run_turns()
         call.replied = None
         self.auth.change_password("ann", b"other")
-        self.assertEqual([self.revoked_token_error.message], self.repeat([call]))
+        self.assertEqual([InvalidAuthTokenError.message], self.repeat([call]))
 
     def errors_after_waiting_for_a_turn(self, change_users):
         """Change the users while each kind of list waits for its first slice; return the error messages."""
@@ -110,7 +110,7 @@ class WaitingReadRules:
 
     def test_list_that_waits_for_a_turn_is_refused_after_its_password_has_changed(self):
         errors = self.errors_after_waiting_for_a_turn(lambda: self.auth.change_password("ann", b"other"))
-        self.assertEqual({self.revoked_token_error.message}, errors)
+        self.assertEqual({InvalidAuthTokenError.message}, errors)
 
     def begin_long_reads(self):
         """Start more reads of several slices than one connection may run at once."""

@@ -126,12 +126,12 @@ class TokenRules:
     def test_wait_is_refused_after_its_user_was_deleted(self):
         call = self.wait()
         self.auth.delete_user("ann")
-        self.assert_refused_at_its_turn(call, self.revoked_token_error)
+        self.assert_refused_at_its_turn(call, InvalidAuthTokenError)
 
     def test_wait_is_refused_after_its_password_has_changed(self):
         call = self.wait()
         self.auth.change_password("ann", b"other")
-        self.assert_refused_at_its_turn(call, self.revoked_token_error)
+        self.assert_refused_at_its_turn(call, InvalidAuthTokenError)
 
     def test_recreated_user_inherits_no_wait(self):
         call = self.wait()

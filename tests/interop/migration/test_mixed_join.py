@@ -130,7 +130,7 @@ class RouteTests(ClusterCase):
         self.assertIn(b"can only promote a learner", self.request("POST", path, headers=headers)[1])
         for command in ("user delete ann", "user add ann:new", "user grant-role ann root"):
             self.assertEqual(0, self.members.etcdctl("--user=root:pw", *command.split()).returncode)
-        self.assertIn(b"revision of auth store is old", self.request("POST", path, headers=headers)[1])
+        self.assertIn(b"invalid auth token", self.request("POST", path, headers=headers)[1])
 
     def test_forwarded_promotion_needs_a_root_token(self):
         self.start()
