@@ -252,6 +252,12 @@ class ChainVerifier:
             _warn_once(self._accepted.deviation)
         return True
 
+    def recheck(self, lists: RevocationLists) -> bool:
+        """Return whether the peer is still accepted under revocation lists that were loaded later."""
+        if self._accepted and (revoked := lists.find_revoked(self._accepted.certificates)):
+            self._accepted, self.rejection_reason = None, _reject_revoked(revoked).reason
+        return self._accepted is not None
+
     def _check_presented(self, presented: crypto.X509, chain: _AcceptedChain) -> CertificateRejection | None:
         try:
             certificate = Certificate.from_openssl(presented)

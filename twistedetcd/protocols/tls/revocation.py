@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 
 from cryptography import x509
 
@@ -48,6 +48,13 @@ class RevocationLists:
             return False  # the usual case, in which the issuer's name need not be parsed
         serials = self._serials_by_issuer.get(comparable_name(certificate.issuer), ())
         return certificate.serial_number in serials
+
+    def find_revoked(self, chain: Sequence[Certificate]) -> Certificate | None:
+        """Return the first certificate of a verified chain that its own issuer has revoked, if any."""
+        for certificate in (chain[0], *chain[1:-1]):
+            if self.is_revoked_by_issuer(certificate):
+                return certificate
+        return chain[-1] if self.revokes_trusted(chain[-1]) else None
 
     def revokes_trusted(self, ca: Certificate) -> bool:
         """

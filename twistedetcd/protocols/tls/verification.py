@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from OpenSSL import SSL
 from twisted.internet.error import ConnectionAborted
@@ -12,6 +12,7 @@ from twistedetcd.protocols.tls.callbacks import set_certificate_verifier
 from twistedetcd.protocols.tls.candidates import CandidateCA
 from twistedetcd.protocols.tls.chains import CertificateRules, ChainVerifier
 from twistedetcd.protocols.tls.one_record import OneRecordConnection
+from twistedetcd.protocols.tls.revocation import RevocationLists
 
 
 class HandshakeRefusedError(SSL.Error):
@@ -93,13 +94,18 @@ class VerifyingConnection(OneRecordConnection):
     """
     A TLS connection that records the outcome of its handshake.
 
+    Args:
+        context: The TLS settings.
+        get_lists: Returns the current revocation lists, which may change while a client delays its handshake.
+
     Attributes:
         handshake_completed: Whether the handshake succeeded.
         refusal_reason: The reason that it failed, if it did.
     """
 
-    def __init__(self, context: SSL.Context) -> None:
+    def __init__(self, context: SSL.Context, get_lists: Callable[[], RevocationLists] | None = None) -> None:
         super().__init__(context)
+        self._get_lists = get_lists
         self.handshake_completed = False
         self.refusal_reason = ""
         self._verifier: ChainVerifier | None = None
@@ -115,11 +121,20 @@ class VerifyingConnection(OneRecordConnection):
         """Why this side rejected the peer's certificate; empty if it has not."""
         return self._verifier.rejection_reason if self._verifier else ""
 
+    def is_revoked_by(self, lists: RevocationLists) -> bool:
+        """Return whether ``lists`` revoke the peer of a completed handshake; see `certificate_rejection`."""
+        return self.handshake_completed and self._verifier is not None and not self._verifier.recheck(lists)
+
+    def _finish_verification(self, verifier: ChainVerifier) -> bool:
+        if not verifier.finish(self.get_peer_cert_chain() or ()):
+            return False
+        return self._get_lists is None or verifier.recheck(self._get_lists())
+
     def do_handshake(self) -> None:
         """Continue the handshake; an error says why it failed."""
         try:
             super().do_handshake()
-            if self._verifier and not self._verifier.finish(self.get_peer_cert_chain() or ()):
+            if self._verifier and not self._finish_verification(self._verifier):
                 raise SSL.Error([("SSL routines", "", "certificate verify failed")])  # Twisted reads this
         except (SSL.WantReadError, SSL.WantWriteError, SSL.SysCallError, SSL.ZeroReturnError):
             raise
