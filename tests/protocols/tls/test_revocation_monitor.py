@@ -1,8 +1,10 @@
 """A new revocation list applies to the connections that are already open."""
 
+import errno
 import gc
 import weakref
 from pathlib import Path
+from unittest.mock import patch
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.internet.protocol import Factory
@@ -83,6 +85,13 @@ class RevocationMonitorTests(TLSCase):
                 self.assertEqual([True, True], self.open_after_poll(*pumps))
         self.authority.crl_file()
         self.assertEqual([False, True], self.open_after_poll(*pumps))
+
+    def test_list_is_loaded_once_a_file_descriptor_is_free_again(self):
+        pump = self.open()
+        self.revoke(self.client_files[0])
+        with patch("builtins.open", side_effect=OSError(errno.EMFILE, "Too many open files")):
+            self.assertEqual([True], self.open_after_poll(pump))
+        self.assertEqual([False], self.open_after_poll(pump))
 
     def test_list_of_an_unknown_version_closes_nothing(self):
         pump = self.open()
