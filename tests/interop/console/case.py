@@ -1,4 +1,4 @@
-"""Shared set-up of the tests that drive Chromium."""
+"""Shared set-up of the tests that drive a browser."""
 
 import base64
 import os
@@ -15,12 +15,15 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.backup.case import utl
 from tests.interop.clusters import Members
 from twistedetcd import sync
-from twistedetcd.client.txn import prefix
+from twistedetcd.client.txn import prefix, put
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 
 WAIT_MS = 30_000
 DESKTOP = {"width": 1200, "height": 750}
 PHONE = {"width": 375, "height": 750}
+WIDE = {"width": 1280, "height": 800}
+NARROW = {"width": 390, "height": 800}
+TXN = "**/v3/kv/txn"
 
 
 def expect(locator):
@@ -42,8 +45,9 @@ class BrowserCase(SynchronousTestCase):
     browser_flags = ()
 
     def setUp(self):
+        firefox = os.environ.get("CONSOLE_FIREFOX")  # set by test_firefox
         chromium = shutil.which("chromium") or shutil.which("chromium-browser")
-        if chromium is None or find_spec("playwright") is None:
+        if not (firefox or chromium) or find_spec("playwright") is None:
             raise (AssertionError if os.environ.get("CI") else SkipTest)("needs chromium and playwright")
         from playwright.sync_api import sync_playwright
 
@@ -51,9 +55,11 @@ class BrowserCase(SynchronousTestCase):
         self.addCleanup(stack.close)
         self.url = f"http://{self.start_cluster()}/console/"
         playwright = stack.enter_context(sync_playwright())
-        browser = playwright.chromium.launch(
-            executable_path=chromium, args=["--disable-gpu", "--disable-quic", *self.browser_flags]
-        )
+        if firefox:
+            browser = playwright.firefox.launch(channel="moz-firefox", executable_path=firefox)
+        else:
+            flags = ["--disable-gpu", "--disable-quic", *self.browser_flags]
+            browser = playwright.chromium.launch(executable_path=chromium, args=flags)
         stack.callback(browser.close)
         self.page = browser.new_page(viewport=DESKTOP)
         self.problems = []
@@ -79,9 +85,10 @@ class BrowserCase(SynchronousTestCase):
     def screenshot(self, name):
         if directory := os.environ.get("CONSOLE_SCREENSHOTS"):
             self.page.screenshot(path=Path(directory, f"{name}.png"))
-            self.page.set_viewport_size(PHONE)
+            viewport = self.page.viewport_size
+            self.page.set_viewport_size(NARROW)
             self.page.screenshot(path=Path(directory, f"{name}-phone.png"))
-            self.page.set_viewport_size(DESKTOP)
+            self.page.set_viewport_size(viewport)
 
     def run_scenarios(self, *scenarios):
         """Run scenarios that share one browser and cluster."""
@@ -96,8 +103,10 @@ class BrowserCase(SynchronousTestCase):
 
 
 class SingleMemberCase(BrowserCase):
+    member_flags = ()
+
     def start_cluster(self):
-        flags = ["--enable-console", "--bcrypt-cost=4", "--cors=https://ops.example"]
+        flags = ["--enable-console", "--bcrypt-cost=4", "--cors=https://ops.example", *self.member_flags]
         self.members = Members(self.mktemp(), ["m1"], flags=flags, tls=False)
         self.stack.callback(self.members.clean_up)
         self.members.start()
@@ -133,6 +142,60 @@ class SingleMemberCase(BrowserCase):
 
     def history_row(self, revision):
         return self.page.locator(".change", has=self.page.get_by_text(f"Revision {revision}", exact=True))
+
+
+class WriteSteps:
+    def fill(self, under, total):
+        """Create keys with distinct values, and return them."""
+        puts = [put(f"{under}{n:03}", str(n)) for n in range(total)]
+        for at in range(0, total, 128):
+            self.client.txn([], puts[at : at + 128])
+        return self.read(under)
+
+    def read(self, under):
+        return {record.key: record.value for record in self.client.range(*prefix(under)).kvs}
+
+    def press(self, name):
+        self.dialog.last.get_by_role("button", name=name, exact=True).click()
+
+    def expect_dialog(self, *texts):
+        for text in texts:
+            expect(self.dialog.last).to_contain_text(text)
+
+    def intercept_write(self, number, handle):
+        """Pass the route of the ``number``-th write from now to ``handle``, and let the others through."""
+        writes = []
+
+        def intercept(route):
+            is_write = "compare" in route.request.post_data_json
+            if is_write:
+                writes.append(route)
+            if is_write and len(writes) == number:
+                handle(route)
+            else:
+                route.continue_()
+
+        self.page.unroute_all()
+        self.page.route(TXN, intercept)
+
+    def preview_deletion(self, under):
+        self.visit(f"keys?prefix={under}")
+        expect(self.page.locator(".crumbs")).to_contain_text(under)
+        self.click("Delete prefix")
+        self.expect_dialog("to delete")
+
+    def open_key(self, key, text):
+        self.visit(f"keys?prefix={key[: key.rindex('/') + 1]}&key={key}")
+        expect(self.value).to_contain_text(text)
+
+    def edit(self, key, draft):
+        self.client.put(key, f"old {key}")
+        self.open_key(key, f"old {key}")
+        self.click("Edit")
+        self.dialog.get_by_label("Value").fill(draft)
+
+    def open_deletion(self):
+        self.page.locator(".opened").get_by_role("button", name="Delete").click()
 
 
 class BasicAuthProxy(BaseHTTPRequestHandler):

@@ -3,7 +3,7 @@
 import re
 
 from tests.interop.clusters import Members
-from tests.interop.console.case import BrowserCase, SingleMemberCase, expect, grant_lease
+from tests.interop.console.case import NARROW, WIDE, BrowserCase, SingleMemberCase, expect, grant_lease
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
@@ -139,6 +139,24 @@ class OutageTests(FollowerCase):
         self.members.start(self.leader, self.follower)
         self.log_in("root")
         expect(self.rows).to_have_count(20)
+        self.assertEqual([], self.problems)
+
+    @if_long
+    def test_login_without_a_quorum_names_the_cause_and_works_once_that_is_back(self):
+        self.enable_auth()
+        self.visit("keys")
+        self.expect_text("This cluster requires authentication")
+        self.members.kill(self.leader)
+        self.members.kill(self.follower)
+        for viewport in (WIDE, NARROW):
+            self.page.set_viewport_size(viewport)
+            self.log_in("root")
+            expect(self.page.get_by_role("alert")).to_contain_text("Start or reconnect a majority")
+        self.screenshot("login-without-quorum")
+        self.members.start(self.leader, self.follower)
+        self.members.leader()
+        self.log_in("root")
+        self.expect_text("No keys here")
         self.assertEqual([], self.problems)
 
     @if_long

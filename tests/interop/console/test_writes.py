@@ -4,15 +4,12 @@ import json
 
 from tests.client.revert_cases import CASES, history_of, leases_of
 from tests.interop.clusters import Members
-from tests.interop.console.case import BrowserCase, SingleMemberCase, expect
+from tests.interop.console.case import NARROW, WIDE, BrowserCase, SingleMemberCase, WriteSteps, expect
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.client.txn import delete, prefix, put
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseGrantRequest, LeaseRevokeRequest
 
-WIDE = {"width": 1280, "height": 800}
-NARROW = {"width": 390, "height": 800}
-TXN = "**/v3/kv/txn"
 PREVIEW = """async ({ prefix, to, undo }) => {
   const { readRange, readUndo } = await import("./states.js");
   window.shown = await (undo ? readUndo(undo) : readRange(prefix, true, to));
@@ -34,60 +31,6 @@ def send_twice(route):
     """Do what a browser does by itself when a reused connection closes before the response."""
     route.fetch()
     route.continue_()
-
-
-class WriteSteps:
-    def fill(self, under, total):
-        """Create keys with distinct values, and return them."""
-        puts = [put(f"{under}{n:03}", str(n)) for n in range(total)]
-        for at in range(0, total, 128):
-            self.client.txn([], puts[at : at + 128])
-        return self.read(under)
-
-    def read(self, under):
-        return {record.key: record.value for record in self.client.range(*prefix(under)).kvs}
-
-    def press(self, name):
-        self.dialog.last.get_by_role("button", name=name, exact=True).click()
-
-    def expect_dialog(self, *texts):
-        for text in texts:
-            expect(self.dialog.last).to_contain_text(text)
-
-    def intercept_write(self, number, handle):
-        """Pass the route of the ``number``-th write from now to ``handle``, and let the others through."""
-        writes = []
-
-        def intercept(route):
-            is_write = "compare" in route.request.post_data_json
-            if is_write:
-                writes.append(route)
-            if is_write and len(writes) == number:
-                handle(route)
-            else:
-                route.continue_()
-
-        self.page.unroute_all()
-        self.page.route(TXN, intercept)
-
-    def preview_deletion(self, under):
-        self.visit(f"keys?prefix={under}")
-        expect(self.page.locator(".crumbs")).to_contain_text(under)
-        self.click("Delete prefix")
-        self.expect_dialog("to delete")
-
-    def open_key(self, key, text):
-        self.visit(f"keys?prefix={key[: key.rindex('/') + 1]}&key={key}")
-        expect(self.value).to_contain_text(text)
-
-    def edit(self, key, draft):
-        self.client.put(key, f"old {key}")
-        self.open_key(key, f"old {key}")
-        self.click("Edit")
-        self.dialog.get_by_label("Value").fill(draft)
-
-    def open_deletion(self):
-        self.page.locator(".opened").get_by_role("button", name="Delete").click()
 
 
 class WriteTests(WriteSteps, SingleMemberCase):
@@ -330,7 +273,7 @@ class WriteTests(WriteSteps, SingleMemberCase):
             self.page.keyboard.press("Escape")
         self.screenshot("stopped")
         self.press("Undo all…")
-        self.expect_dialog("No key would change", "128 keys may still be written")
+        self.expect_dialog("No key would change", "128 keys may still be deleted")
         self.press("Close")
         self.press("Finish")
         self.expect_dialog("Deleted 130 keys")

@@ -19,7 +19,7 @@ async function send(path, options) {
     const response = await fetch(BASE + path, { cache: "no-store", ...options });
     return [response, await response.text()];
   } catch (cause) {
-    throw Object.assign(new Error("The member is not reachable.", { cause }), { isTransient: true });
+    throw new Error("The member is not reachable.", { cause });
   }
 }
 
@@ -76,8 +76,7 @@ export async function call(path, request = {}, signal) {
   const message = describeFailure(response, body);
   if (NEEDS_LOGIN.test(message) && token === session.get().token) state.onLoginNeeded();
   const reason = message.replace(/^etcdserver: (mvcc: )?(.)(.*)/, (_, __, first, rest) => `${first.toUpperCase()}${rest}.`);
-  const { status } = response;
-  throw Object.assign(new Error(reason), { status, isTransient: response.ok || status === 429 || status > 501 });
+  throw Object.assign(new Error(reason), { status: response.status });
 }
 
 /** Return this member's metrics as a Map from the name, with its labels, to the value.  It is empty if a proxy withholds them. */
@@ -93,6 +92,23 @@ export function rangeOf(key, isPrefix) {
   const kept = key.replace(/\xff+$/, "");
   const end = kept && kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
   return { key: btoa(key || "\0"), range_end: btoa(end || "\0") };
+}
+
+// A member counts and logs each refusal, so a view that refreshes does not repeat the question.
+const refusedRanges = new Set();
+
+/** Return whether the user's roles may hide keys of a range.  The inspect routes omit such keys without saying so. */
+export async function mayHideKeys(key, isPrefix, signal) {
+  const identity = JSON.stringify([session.get().token, key, isPrefix]);
+  if (refusedRanges.has(identity)) return true;
+  try {
+    await call("kv/range", { ...rangeOf(key, isPrefix), count_only: true }, signal);
+    return false;
+  } catch (error) {
+    if (error.status !== 403) throw error;
+    refusedRanges.add(identity);
+    return true;
+  }
 }
 
 /** Yield the pages of a range request, all at one revision: the request's, or else the current one. */

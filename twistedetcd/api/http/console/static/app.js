@@ -5,13 +5,14 @@ import { clusterView } from "./cluster.js";
 import { count, time } from "./format.js";
 import { keysView } from "./keys.js";
 import { leasesView } from "./leases.js";
-import { closeDialogs, currentRoute, dialog, empty, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
+import { closeDialogs, dialog, empty, field, fill, form, h, link, notice, parseRoute, patch, sleep } from "./ui.js";
 import { usageView } from "./usage.js";
 import { clearWarnings, countWarnings, refreshWarnings } from "./warnings.js";
 
 // A view fills the page until its signal aborts.  It may return a function that takes new URL parameters.
 const VIEWS = { cluster: clusterView, keys: keysView, usage: usageView, leases: leasesView };
 const find = (selector) => document.querySelector(selector);
+const FINDING_MEMBERS = "To see which members run, use twistedetcdctl check cluster with all of their endpoints.";
 let current = null;
 let needsLogin = false;
 
@@ -22,7 +23,7 @@ function setTitle(title) {
 
 function route() {
   if (needsLogin || !state.overview) return;
-  const [wanted, parameters] = currentRoute();
+  const [wanted, parameters] = parseRoute(location.hash);
   const name = Object.hasOwn(VIEWS, wanted) ? wanted : "cluster";
   closeDialogs();
   if (current?.name === name && current.update) return current.update(parameters);
@@ -33,6 +34,17 @@ function route() {
   }
   const scope = new AbortController();
   current = { name, scope, update: VIEWS[name](find("#view"), parameters, scope.signal) };
+}
+
+/** Return the session of a user.  It is empty if authentication has been disabled since the form appeared. */
+async function logIn(name, password) {
+  try {
+    return { token: (await call("auth/authenticate", { name, password })).token, user: name };
+  } catch (cause) {
+    if (/authentication is not enabled/i.test(cause.message)) return {};
+    if (!/timed out|no leader/i.test(cause.message)) throw cause;
+    throw new Error(`${cause.message} A login needs a leader. Start or reconnect a majority of the members, and try again. ${FINDING_MEMBERS}`, { cause });
+  }
 }
 
 function showLogin(reason) {
@@ -48,14 +60,22 @@ function showLogin(reason) {
   const name = h("input", { required: true, autocomplete: "username" });
   const password = h("input", { type: "password", autocomplete: "current-password" });
   const fields = [h("p.muted", reason), field("User", name), field("Password", password)];
-  const loginForm = (onSuccess) => form(fields, h("button.primary", "Log in"), async () => {
-    const { token } = await call("auth/authenticate", { name: name.value, password: password.value });
-    session.set({ token, user: name.value });
-    document.body.classList.remove("anonymous");
-    needsLogin = false;
-    onSuccess?.();
-    await poll();
-  });
+  function loginForm(onSuccess) {
+    async function enter(login) {
+      window.onfocus = null;
+      session.set(login);
+      document.body.classList.remove("anonymous");
+      needsLogin = false;
+      onSuccess?.();
+      await poll();
+    }
+    // The user may have disabled authentication in another window.  A poll would notice too, but each refusal is logged.
+    window.onfocus = async () => {
+      const [probe] = await Promise.allSettled([call("inspect/overview")]);
+      if (probe.status === "fulfilled" && needsLogin) await enter({});
+    };
+    return form(fields, h("button.primary", "Log in"), async () => enter(await logIn(name.value, password.value)));
+  }
   // A dialog that is still open holds a draft or an outcome, so the login opens above it.
   const isCovering = Boolean(find("dialog"));
   fill(find("#view"), !isCovering && h(".card.login", h("h2", "Log in"), loginForm()));
@@ -90,8 +110,7 @@ function showFailedPoll(error) {
   showProblem(`${lacksLeader ? "This member has no leader." : `Disconnected. ${error.message}`}${age} Retrying…`, Boolean(current));
   if (current) return;
   patch(find("#view"), lacksLeader && h(".card", empty("Without a leader, this member cannot check a login",
-    "Start or reconnect a majority of the members. The console then continues by itself. "
-    + "To see which members run, use twistedetcdctl check cluster with all of their endpoints.")));
+    `Start or reconnect a majority of the members. The console then continues by itself. ${FINDING_MEMBERS}`)));
 }
 
 async function poll() {

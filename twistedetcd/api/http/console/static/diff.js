@@ -1,10 +1,12 @@
 // A line diff of the values of two records.
 
-import { count, fromBase64, toHex, toJSON, toText } from "./format.js";
+import { count, fromBase64, fromText, label, toHex, toJSON, toText } from "./format.js";
 import { h, scrollable } from "./ui.js";
 
 const LINES_MAX = 200;
 const EDITS_MAX = 1000;
+/** The characters that stay on each side of a change, if the rest of its line would push it out of view. */
+const CONTEXT_CHARS = 60;
 const MARKS = { span: " ", del: "−", ins: "+" };
 
 /**
@@ -54,6 +56,37 @@ function edits(olds, news) {
   return pairs;
 }
 
+/** Render a changed line, and mark the part that differs from its other version. */
+function markChange(line, otherLine) {
+  const chars = [...line], others = [...otherLine], shortest = Math.min(chars.length, others.length);
+  let start = 0, end = 0;
+  while (start < shortest && chars[start] === others[start]) start++;
+  while (start + end < shortest && chars.at(-1 - end) === others.at(-1 - end)) end++;
+  const stop = chars.length - end, text = (from, to) => chars.slice(from, to).join(""), changed = text(start, stop);
+  const isInvisible = /^[\p{C}\p{Z}]+$/u.test(changed);
+  if (!start && !end && !isInvisible) return line;
+  return [
+    start > 2 * CONTEXT_CHARS ? `…${text(start - CONTEXT_CHARS, start)}` : text(0, start),
+    changed && h("mark", isInvisible ? label(fromText(changed), Infinity) : changed),
+    end > 2 * CONTEXT_CHARS ? `${text(stop, stop + CONTEXT_CHARS)}…` : text(stop),
+  ];
+}
+
+/** Render [kind, line] pairs.  The lines that replace a run of deleted lines are their other versions, in order. */
+function renderLines(pairs) {
+  const otherLines = new Map();
+  let unpaired = [];
+  for (const [at, [kind, line]] of pairs.entries()) {
+    if (kind === "span") unpaired = [];
+    else if (kind === "del") unpaired.push(at);
+    else if (unpaired.length) {
+      const deleted = unpaired.shift();
+      otherLines.set(deleted, line).set(at, pairs[deleted][1]);
+    }
+  }
+  return pairs.map(([kind, line], at) => h(kind, otherLines.has(at) ? markChange(line, otherLines.get(at)) : line));
+}
+
 /** Render the changed lines with one line of context.  Either record may be absent. */
 export function diff(before, after) {
   const values = [before, after].map((record) => (record ? fromBase64(record.value) : null));
@@ -75,6 +108,6 @@ export function diff(before, after) {
   const isNear = (at) => all.slice(Math.max(0, at - 1), at + 2).some(([kind]) => kind !== "span");
   const shown = all.flatMap((edit, at) => (isNear(at) ? [edit] : isNear(at - 1) ? [["span", "…"]] : []));
   const rest = shown.slice(LINES_MAX).map(([kind, line]) => `${MARKS[kind]} ${line}`);
-  return h("pre.diff", scrollable("Changed lines"), shown.slice(0, LINES_MAX).map(([kind, line]) => h(kind, line)),
+  return h("pre.diff", scrollable("Changed lines"), renderLines(shown.slice(0, LINES_MAX)),
     rest.length && h("details", h("summary", `Show ${count(rest.length, "more line")}`), rest.join("\n")));
 }

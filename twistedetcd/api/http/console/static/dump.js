@@ -2,7 +2,7 @@
 
 import { pages, rangeOf, state } from "./api.js";
 import { count, decodeUTF8, escapeBytes, fromBase64, hexID, label } from "./format.js";
-import { button, dialog, fill, h, notice } from "./ui.js";
+import { button, dialog, fill, h, keysNotice, notice } from "./ui.js";
 
 const BYTES_MAX = 200e6;
 const line = (record) => `${JSON.stringify(record)}\n`;
@@ -24,11 +24,15 @@ function save(name, range, revision, parts, signal) {
   h("a", { href, download: name }).click();
 }
 
-/** Return the command that writes the keys of a dump. */
-function loadCommand(name, prefix) {
+/** Say how to write the keys of a dump, and that the `leased` records among them may be skipped. */
+function loadInstructions(purpose, name, prefix, leased) {
   const escaped = escapeBytes(prefix, /[^ -&(-[\]-~]/g, "\\x"); // all but printable ASCII without ' and \
   const word = escaped === prefix ? `'${prefix}'` : `$'${escaped}'`;
-  return h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}${word}`);
+  return [
+    keysNotice("warn", leased, 'with a lease will not load into another cluster, or after the lease has expired. To load such a key permanently, remove its "lease" field.'),
+    h("p", `To ${purpose} that file, run this with your connection flags. It shows its plan first, and deletes nothing.`),
+    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}${word}`),
+  ];
 }
 
 /** Offer the puts that a revert has yet to make, in key order, as a dump: making space may compact their history. */
@@ -39,16 +43,16 @@ export function unwrittenKeysDownload(puts, revision, signal) {
   const lines = () => puts.map(({ key, after }) => keyLine({ ...after, key }));
   return [
     h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), Number(revision), lines(), signal))),
-    h("p", "To finish from that file, run this with your connection flags. It shows its plan first, and deletes nothing."),
-    loadCommand(name, prefix),
+    loadInstructions("finish from", name, prefix, puts.filter(({ after }) => after.lease)),
   ];
 }
 
 async function download(prefix, wanted, onProgress, signal) {
-  const range = rangeOf(prefix, true), parts = [];
+  const range = rangeOf(prefix, true), parts = [], leased = [];
   let keys = 0, bytes = 0, revision;
   for await (const page of pages({ ...range, revision: wanted }, signal)) {
     parts.push(new Blob(page.kvs.map(keyLine)));
+    leased.push(...page.kvs.filter(({ lease }) => lease).map(({ key }) => ({ key })));
     [keys, bytes, revision] = [keys + page.kvs.length, bytes + parts.at(-1).size, Number(page.revision)];
     if (bytes > BYTES_MAX) throw new Error("This prefix is too large for the console. Use twistedetcdctl dump.");
     onProgress(keys);
@@ -57,8 +61,7 @@ async function download(prefix, wanted, onProgress, signal) {
   save(name, range, revision, parts, signal);
   return [
     notice("good", `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`),
-    h("p", "To load that file, run this with your connection flags. It shows its plan first, and deletes nothing."),
-    loadCommand(name, prefix),
+    loadInstructions("load", name, prefix, leased),
   ];
 }
 

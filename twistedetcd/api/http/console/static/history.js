@@ -1,10 +1,10 @@
 // The history of a key, with diffs, or the revisions that changed a prefix.
 
-import { call, revision, state } from "./api.js";
+import { call, mayHideKeys, revision, state } from "./api.js";
 import { diff } from "./diff.js";
 import { fromBase64, int, label, number, time } from "./format.js";
 import { revertDialog, undoDialog } from "./revert.js";
-import { badge, button, card, checkbox, empty, h, keyLink, link, live } from "./ui.js";
+import { badge, button, card, checkbox, empty, h, keyLink, link, live, nothingReadable } from "./ui.js";
 
 const PAGE = 15;
 const SEARCH_PAGE = 1000, SEARCH_PAGES_MAX = 10;
@@ -25,7 +25,8 @@ export function historyCard(prefix, key, signal) {
     const target = change.deletes ? change.revision - 1 : Math.max(change.revision, state.overview.oldest_revision);
     const restore = (at || newest || change.deletes) && isRetained(target) && button("Restore…", () => revertDialog(key, false, target), ".small");
     return h(".change", { identity: change.revision }, h(".toolbar", heading(change), h(".grow", kind), restore),
-      diff(recordOf(change.previous), recordOf(change)));
+      change.isOldest && change.kv?.version !== "1" && h(".muted", "The earlier value was compacted."),
+      (change.previous || change.puts) && diff(recordOf(change.previous), recordOf(change)));
   }
 
   function prefixChange(change) {
@@ -37,11 +38,11 @@ export function historyCard(prefix, key, signal) {
       isRetained(change.revision - 1) && button("Undo…", () => undoDialog(int(change.revision)), ".small"));
   }
 
-  function render({ changes, next }) {
+  function render({ changes, next, isHidden }) {
     const noun = deletions.checked ? "deletions" : "changes";
     return [
       changes.length ? changes.map(key ? keyChange : prefixChange)
-        : empty(next ? `No ${noun} back to revision ${int(next) + 1}` : `No retained ${noun}`),
+        : isHidden && !next ? nothingReadable(noun) : empty(next ? `No ${noun} back to revision ${int(next) + 1}` : `No retained ${noun}`),
       (newest || next) && h(".pager", newest && button("Newest", () => turnTo(0), ".small"),
         next && button("Older", () => turnTo(next), ".small")),
     ];
@@ -62,12 +63,12 @@ export function historyCard(prefix, key, signal) {
   async function loadPage(rev, limit) {
     const { changes = [], next } = await call("inspect/changes", { key: btoa(key ?? prefix), is_prefix: !key, revision: rev, limit }, signal);
     if (!key) return { changes, next };
-    const paired = changes.map((change, at) => ({ ...change, previous: changes[at + 1] }));
+    const paired = changes.map((change, at) => ({ ...change, previous: changes[at + 1], isOldest: !next && at === changes.length - 1 }));
     // The last change moves to the next page, which has its predecessor.
     return next && changes.length > 1 ? { changes: paired.slice(0, -1), next: changes.at(-1).revision } : { changes: paired, next };
   }
 
-  async function load() {
+  async function loadChanges() {
     const wanted = jumpTo, found = wanted && (await revisionAt(wanted));
     if (wanted && wanted === jumpTo) newest = found;
     if (!deletions.checked) return loadPage(newest, PAGE);
@@ -82,6 +83,12 @@ export function historyCard(prefix, key, signal) {
     return { changes: changes.slice(0, PAGE), next: changes[PAGE]?.revision ?? next };
   }
 
+  async function load() {
+    const page = await loadChanges();
+    // A compaction changes what can be restored, even if the page stays the same.
+    return { ...page, oldest: state.overview.oldest_revision, isHidden: !page.changes.length && (await mayHideKeys(key ?? prefix, !key, signal)) };
+  }
+
   const filter = checkbox("Deletions only", { onchange: () => list.reload() }), deletions = filter.control;
   const moment = h("input", {
     type: "datetime-local", step: 1,
@@ -91,6 +98,6 @@ export function historyCard(prefix, key, signal) {
       list.reload();
     },
   });
-  const list = live(signal, { version: () => jumpTo || newest || revision(), load, render });
+  const list = live(signal, { version: () => `${jumpTo || newest || revision()} ${state.overview.oldest_revision}`, load, render });
   return card(key ? "History" : "History of this prefix", [filter, h("label.check", "Jump to", moment)], list);
 }

@@ -15,11 +15,23 @@ function remaining({ TTL, grantedTTL }) {
   return int(TTL) > int(grantedTTL) ? `${number(TTL)} s left` : `${number(TTL)} of ${number(grantedTTL)} s left`;
 }
 
-/** Return whether the text is a part of an ID as etcdctl prints it, or the decimal ID of its JSON output. */
-function matches(id, search) {
+/** Return the IDs that a text can stand for: etcdctl prints them in hexadecimal, and in decimal in its JSON output. */
+function possibleIDs(text) {
+  const [, sign, digits] = text.match(/^(-?)([0-9a-f]{1,20})$/) ?? [];
+  if (!digits) return [];
+  const magnitudes = [BigInt(`0x${digits}`), /^\d+$/.test(digits) && BigInt(digits)].filter((one) => one && one < 2n ** 64n);
+  return [...new Set(magnitudes.map((one) => String(BigInt.asIntN(64, sign ? -one : one))))];
+}
+
+/** Return the ID that the search names, or else all IDs that contain it.  Only the latter needs permission for all leases. */
+async function findIDs(search, signal) {
   const text = search.trim().toLowerCase().replace(/^(-?)0x/, "$1");
-  const padded = hexID(id).replace(/\w+/, (digits) => digits.padStart(16, "0"));
-  return id === text || padded.includes(text) || hexID(id).includes(text);
+  const named = await Promise.all(possibleIDs(text).map((ID) => call("lease/timetolive", { ID }, signal)));
+  const existing = named.filter(({ TTL }) => TTL !== "-1");
+  if (existing.length) return existing.map(({ ID }) => ID);
+  const { leases = [] } = await call("lease/leases", {}, signal);
+  const printed = (id) => (id.startsWith("-") ? `-${hexID(id).slice(1).padStart(15, "0")}` : hexID(id).padStart(16, "0"));
+  return leases.map(({ ID }) => ID).filter((id) => printed(id).includes(text) || hexID(id).includes(text)).sort();
 }
 
 function details(lease) {
@@ -48,20 +60,20 @@ async function summary(ID, signal) {
 }
 
 function leaseList({ start, search = "" }, selected, signal) {
-  const first = int(start) || 0;
   const href = (changes) => link("leases", { search, start, ...changes });
   async function load() {
-    const { leases = [] } = await call("lease/leases", {}, signal);
-    const ids = leases.map((lease) => lease.ID).filter((id) => matches(id, search)).sort();
+    const ids = await findIDs(search, signal);
+    // If the leases of the chosen page have expired, the last page takes its place.
+    const first = Math.max(0, Math.min(int(start) || 0, PAGE * Math.floor((ids.length - 1) / PAGE)));
     const shown = ids.slice(first, first + PAGE).map((ID) => summary(ID, signal));
-    return { total: ids.length, leases: await Promise.all(shown) };
+    return { first, total: ids.length, leases: await Promise.all(shown) };
   }
   function row(lease) {
     const onclick = () => lease.ID === selected() && reveal(); // the URL stays the same, so no update follows
     return h("a.row.lease", { href: href({ id: lease.ID }), leaseID: lease.ID, onclick, ariaCurrent: lease.ID === selected() },
       h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys));
   }
-  function render({ total, leases }) {
+  function render({ first, total, leases }) {
     if (!total && search) return empty("No matching lease", "Search matches IDs. The lease may have expired.");
     if (!total) return empty("No leases", "Keys with a time to live appear here.");
     return [
@@ -71,7 +83,8 @@ function leaseList({ start, search = "" }, selected, signal) {
         first + PAGE < total && h("a", { href: href({ start: first + PAGE }) }, "Next page")),
     ];
   }
-  return live(signal, { version, load, render, denied });
+  const advice = search ? "No lease has exactly this ID." : "Search for a lease by its whole ID.";
+  return live(signal, { version, load, render, denied: `${advice} Listing leases requires permission for all attached keys.` });
 }
 
 function leaseCard(ID, signal) {

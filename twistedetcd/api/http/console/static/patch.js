@@ -19,9 +19,9 @@ function childrenByIdentity(parent) {
   }));
 }
 
-function patchNode(node, model, handlers) {
+function patchNode(node, model, pass) {
   if (node.nodeType === Node.TEXT_NODE) {
-    if (node.data !== model.data && !isSelected(node)) node.data = model.data;
+    if (node.data !== model.data && !pass.isHeld(node)) node.data = model.data;
     return node.data === model.data;
   }
   for (const name of new Set([...node.getAttributeNames(), ...model.getAttributeNames()])) {
@@ -31,19 +31,19 @@ function patchNode(node, model, handlers) {
     else if (name === "style") node.style.cssText = value; // the Content-Security-Policy forbids setting the attribute
     else if (value !== node.getAttribute(name)) node.setAttribute(name, value);
   }
-  handlers.set(node, model.onclick);
-  return patchContent(node, model, handlers);
+  pass.handlers.set(node, model.onclick);
+  return patchContent(node, model, pass);
 }
 
-function patchContent(parent, model, handlers) {
+function patchContent(parent, model, pass) {
   const olds = childrenByIdentity(parent), news = childrenByIdentity(model);
   const obsolete = [...olds].filter(([identity]) => !news.has(identity)).map(([, node]) => node);
-  if (obsolete.some(isSelected)) return false;
+  if (obsolete.some(pass.isHeld)) return false;
   for (const node of obsolete) node.remove();
   let isComplete = true, next = parent.firstChild;
   for (const [identity, fresh] of news) {
     const old = olds.get(identity);
-    if (old && !patchNode(old, fresh, handlers)) isComplete = false;
+    if (old && !patchNode(old, fresh, pass)) isComplete = false;
     // Moving a node would drop its focus and selection, so the others move around it.
     if (old && (old === next || old.contains(document.activeElement) || isSelected(old))) next = old.nextSibling;
     else parent.insertBefore(old ?? fresh, next);
@@ -51,9 +51,13 @@ function patchContent(parent, model, handlers) {
   return isComplete;
 }
 
-/** Give `parent` the content of `model`, except where that would change selected text.  Return whether it is complete. */
-export function patchChildren(parent, model) {
-  const handlers = new Map(), isComplete = patchContent(parent, model, handlers);
+/**
+ * Give `parent` the content of `model`, and return whether that is complete.
+ *
+ * With `keepsSelected`, selected text stays as it is.  The caller must then say so, and repeat the patch later.
+ */
+export function patchChildren(parent, model, keepsSelected = false) {
+  const handlers = new Map(), isComplete = patchContent(parent, model, { handlers, isHeld: (node) => keepsSelected && isSelected(node) });
   if (isComplete) for (const [node, onclick] of handlers) node.onclick = onclick;
   return isComplete;
 }

@@ -67,6 +67,8 @@ export class Execution {
   #writeByKey = new Map();
   /** A revision shortly before the first write. */
   startRevision;
+  /** The writes that another client had replaced at the last review(). */
+  overwritten = [];
 
   constructor(plan) {
     this.#adopt(plan);
@@ -88,6 +90,7 @@ export class Execution {
   /** Replace the plan with that of newly read states, and return the batches that are left to write. */
   replan(states, includeLeased) {
     this.startRevision ??= states.revision;
+    this.overwritten = [];
     this.confirm(states.now, states.revision);
     for (const { key } of this.list("deletes", "puts", "leased", "conflicts", "expired", "failed")) this.#writeByKey.delete(key);
     const plan = makePlan(states, includeLeased);
@@ -95,6 +98,16 @@ export class Execution {
     // A key that was written is not written again, even if another client has since put it back.
     const pending = (writes) => writes.filter(({ key }) => this.#outcomeOf(key) !== "written");
     return inBatches({ deletes: pending(plan.deletes), puts: pending(plan.puts) });
+  }
+
+  /** After the last write, take account of what other clients have changed meanwhile, in the plan or outside it. */
+  review(states, includeLeased) {
+    this.overwritten = this.list("written").filter(({ key, after }) => !isSame(states.now.get(key), after));
+    const { leased, conflicts, expired, deletes, puts } = makePlan(states, includeLeased);
+    // A key without an outcome equalled its target before the first write.
+    const isNew = ({ key }) => !this.#writeByKey.has(key);
+    for (const write of leased.filter(isNew)) this.#set(write, "leased");
+    for (const write of [...conflicts, ...expired, ...deletes, ...puts].filter(isNew)) this.#set(write, "conflicts");
   }
 
   /** Write a batch atomically.  If keys in it have changed or are refused, write the others without them. */

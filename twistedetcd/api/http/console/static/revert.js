@@ -3,27 +3,15 @@
 import { call } from "./api.js";
 import { diff } from "./diff.js";
 import { unwrittenKeysDownload } from "./dump.js";
-import { count, fromBase64, hexID, label, number, time } from "./format.js";
-import { Execution, inBatches, makePlan } from "./plan.js";
-import { readAgain, readRange, readUndo, readUndoOfPlan } from "./states.js";
-import { badge, bar, button, checkbox, dialog, empty, fill, form, h, notice, scrollable } from "./ui.js";
+import { count, hexID, label, number, time } from "./format.js";
+import { Execution, inBatches, isSame, makePlan } from "./plan.js";
+import { readAgain, readCurrent, readRange, readUndo, readUndoOfPlan } from "./states.js";
+import { badge, bar, button, checkbox, dialog, empty, fill, form, h, keysNotice, listed, nameLine, notice, scrollable } from "./ui.js";
 
-const DIFFS_MAX = 50, NAMES_MAX = 5;
+const DIFFS_MAX = 50;
 /** How long Stop waits for the transaction in flight, whose outcome would otherwise be unknown. */
 const STOP_GRACE_MS = 1000;
-const nameOf = ({ key, reason }) => label(fromBase64(key), Infinity) + (reason ? `: ${reason}` : "");
-const nameLine = (write) => h(".mono.name", nameOf(write));
 const kindOf = ({ before, after }) => (!before ? badge("Restore", "good") : after ? badge("Change") : badge("Delete", "bad"));
-
-/** Render the first `most` writes, and let the user expand the names of the rest. */
-const listed = (writes, most, render, noun) => [
-  writes.slice(0, most).map(render),
-  writes.length > most && h("details", { ontoggle: ({ target }) => target.scrollIntoView({ block: "nearest" }) },
-    h("summary", `Show ${count(writes.length - most, `more ${noun}`)}`),
-    h("pre.value", scrollable("More keys"), writes.slice(most).map(nameOf).join("\n"))),
-];
-const keysNotice = (tone, writes, text) =>
-  writes.length && notice(tone, `${count(writes.length, "key")} ${text}`, listed(writes, NAMES_MAX, nameLine, "key"));
 
 const skipped = ({ leased, conflicts, expired, failed = [] }) => [
   keysNotice("bad", failed, "could not be written."),
@@ -31,6 +19,18 @@ const skipped = ({ leased, conflicts, expired, failed = [] }) => [
   keysNotice("warn", conflicts, "skipped: modified by a later write."),
   keysNotice("warn", expired, "skipped: the lease has expired."),
 ];
+
+/** Say what has become of the writes of a transaction that got no response, given the records `now`. */
+function lateNotices({ late = [], now }) {
+  const done = late.some(({ after }) => after) ? "written" : "deleted", hasArrived = ({ key, after }) => isSame(now.get(key), after);
+  return [
+    keysNotice("warn", late.filter(hasArrived), `${done} meanwhile by the transaction that got no response.`),
+    keysNotice("warn", late.filter((write) => !hasArrived(write)), `may still be ${done} by the transaction that got no response.`),
+  ];
+}
+
+const withoutLeases = (states) =>
+  ({ ...states, isDetached: true, target: new Map(Array.from(states.target, ([key, record]) => [key, { ...record, lease: undefined }])) });
 
 function plannedWrite(write) {
   const { before, after } = write, isDetached = before?.lease && before.lease !== after?.lease;
@@ -78,9 +78,10 @@ function stoppedReport(execution, error, { done, revision }, signal) {
 /**
  * Preview the plan for the states that read(signal) returns, and run it when it is confirmed.
  *
- * `closeOutcome` is given for Undo all, and closes the dialog of the plan that is being undone.
+ * Undo all gives two functions.  closeOutcome() closes the dialog of the plan that is being undone.
+ * undoLate(writes, close) opens the dialog that undoes the writes of a transaction that has arrived late.
  */
-function planDialog({ title, verb, done, revision, read, closeOutcome }) {
+function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate }) {
   dialog(title, ({ close, signal, keepOpenWhile, onEscape }) => {
     const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
     function finish(content, actions) {
@@ -89,7 +90,7 @@ function planDialog({ title, verb, done, revision, read, closeOutcome }) {
       closeButton.focus();
     }
 
-    /** Make the writes that are left, and return the error that stopped them, if any. */
+    /** Make the writes that are left, and return the states after them, or the error that stopped them. */
     async function run(execution, shown, includeLeased) {
       const stopped = new AbortController(), abandoned = new AbortController(), progress = h("", h("p", "Checking for changes…"));
       function stop() {
@@ -106,17 +107,23 @@ function planDialog({ title, verb, done, revision, read, closeOutcome }) {
           fill(progress, h("p", `Writing transaction ${at + 1} of ${batches.length}…`), bar(at / batches.length));
           await execution.write(batch, abandoned.signal);
         }
-        return null;
+        const states = await readCurrent(shown, abandoned.signal);
+        execution.review(states, includeLeased);
+        return { states };
       } catch (error) {
-        return stopped.signal.reason ?? error;
+        return { states: shown, error: stopped.signal.reason ?? error };
       }
     }
 
     async function execute(execution, shown, includeLeased) {
       closeOutcome?.();
       keepOpenWhile(() => true);
-      const error = await run(execution, shown, includeLeased), written = execution.list("written");
-      const others = skipped(Object.fromEntries(["leased", "conflicts", "expired", "failed"].map((name) => [name, execution.list(name)])));
+      const { states, error } = await run(execution, shown, includeLeased), written = execution.list("written");
+      const others = [
+        ...skipped(Object.fromEntries(["leased", "conflicts", "expired", "failed"].map((name) => [name, execution.list(name)]))),
+        keysNotice("warn", execution.overwritten, `${done.toLowerCase()}, but then modified by a later write.`),
+        ...lateNotices(states),
+      ];
       const isClean = !error && !others.some(Boolean);
       keepOpenWhile(() => !isClean);
       const outcome = error ? stoppedReport(execution, error, { done, revision }, signal)
@@ -129,6 +136,7 @@ function planDialog({ title, verb, done, revision, read, closeOutcome }) {
         `To reverse all of them, use Undo all now, or revert to revision ${execution.startRevision} later.`);
       finish([outcome, others, undoHint], [
         canUndo && button("Undo all…", () => undoAllDialog(title, execution, close)),
+        !error && states.late?.length && button(`Undo ${count(states.late.length, "more key")}…`, () => undoLate(states.late, close), ".primary"),
         error && button("Finish", () => execute(execution, shown, includeLeased), ".primary"),
       ]);
     }
@@ -143,11 +151,15 @@ function planDialog({ title, verb, done, revision, read, closeOutcome }) {
         },
       });
       const partial = states.isPartial && notice("warn", "If this revision also changed keys that you may not read, they stay as they are.");
-      const late = keysNotice("warn", states.unconfirmed ?? [], "may still be written by the transaction that got no response.");
+      // Only for one key: under a prefix, it would bring back the locks and registrations of dead clients for good.
+      const detach = states.range && !states.range.range_end && plan.expired.length
+        && button("Restore without the lease…", () => offer(withoutLeases(states), target, includeLeased), ".primary");
+      const detached = states.isDetached && total && notice("warn", "The key is restored without its lease, so it will never expire.");
       const cancel = button(total ? "Cancel" : "Close", close);
       const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
       const submit = () => total && execute(new Execution(plan), states, includeLeased);
-      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, late, toggle], [cancel, confirm], submit));
+      const content = [target && h("p.muted", target), preview(plan, revision, signal), partial, lateNotices(states), detached, toggle];
+      fill(body, form(content, [cancel, detach, confirm], submit));
       cancel.focus();
     }
 
@@ -168,9 +180,10 @@ export const undoDialog = (revision) => planDialog({
 });
 
 /** The dialog of the outcome stays open behind this one, so that its offer survives Cancel and a failed read. */
-const undoAllDialog = (title, execution, closeOutcome) => planDialog({
+const undoAllDialog = (title, execution, closeOutcome, only) => planDialog({
   title: `Undo “${title}”`, verb: "Revert", done: "Reverted", revision: execution.startRevision,
-  read: (signal) => readUndoOfPlan(execution, signal), closeOutcome,
+  read: (signal) => readUndoOfPlan(execution, only, signal), closeOutcome,
+  undoLate: (late, close) => undoAllDialog(title, execution, close, late),
 });
 
 export const deletePrefixDialog = (prefix) => planDialog({

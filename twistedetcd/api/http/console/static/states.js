@@ -2,12 +2,14 @@
 //
 // States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read by `revision`.
 
-import { call, pages, rangeOf } from "./api.js";
+import { call, mayHideKeys, pages, rangeOf } from "./api.js";
 import { fromBase64, int } from "./format.js";
 import { sizeOf } from "./plan.js";
 
 const KEYS_MAX = 20000, BYTES_MAX = 100e6;
 const PARALLEL_CALLS = 32;
+/** A page of the history takes about as long as asking for the last change of this many keys. */
+const KEYS_PER_HISTORY_PAGE = 50;
 
 function checkSize(keys, bytes, command) {
   if (keys > KEYS_MAX || bytes > BYTES_MAX) throw new Error(`This is too large for the console. Use ${command}.`);
@@ -87,23 +89,61 @@ async function changedKeys(change, range, signal) {
   return { put, deleted };
 }
 
-/** Return the Set of those `keys`, all under `prefix`, that were created and deleted again after a revision. */
-async function deletedAgain(keys, prefix, revision, signal) {
-  if (!keys.length) return new Set();
-  const { changes = [], next } = await call("inspect/changes", { key: prefix, is_prefix: true, limit: 1000 }, signal);
-  const later = changes.filter((change) => change.deletes && int(change.revision) > revision).map(({ kv }) => fromBase64(kv?.key));
-  const suspects = int(next) > revision ? keys : keys.filter((key) => later.some((common) => fromBase64(key).startsWith(common)));
-  return select(suspects, async (key) => int((await call("inspect/changes", { key, limit: 1 }, signal)).changes?.[0].revision) > revision);
+/** Return the changes under a prefix after a revision, or null if they need more than `pagesMax` pages. */
+async function changesAfter(prefix, revision, pagesMax, signal) {
+  const later = [];
+  for (let page = 0, newest = 0; page < pagesMax; page++) {
+    const { changes = [], next } = await call("inspect/changes", { key: prefix, is_prefix: true, revision: newest, limit: 1000 }, signal);
+    later.push(...changes.filter((change) => int(change.revision) > revision));
+    // A compaction may have removed some of them, unless the history reaches back further.
+    if (int(next) <= revision) return { later, isComplete: Boolean(next) || int(changes.at(-1)?.revision ?? Infinity) <= revision };
+    newest = next;
+  }
+  return null;
 }
 
-async function canReadAllKeys(signal) {
-  try {
-    return Boolean(await call("kv/range", { ...rangeOf("", true), count_only: true }, signal));
-  } catch (error) {
-    if (error.status !== 403) throw error;
-    return false;
+/**
+ * Return the Set of the keys that were created and deleted again.
+ *
+ * `absentAt` is a Map from keys under `prefix` that are absent now to a revision at which they were absent too.
+ * Asking for each key's last change is exact, but takes seconds for thousands of keys.  So the history of the prefix
+ * first rules out the keys that no later revision can have put, and those that none can have deleted.
+ */
+async function deletedAgain(absentAt, prefix, signal) {
+  const keys = [...absentAt.keys()], names = keys.map(atob).sort(), oldest = Math.min(...absentAt.values());
+  const askEach = (suspects) =>
+    select(suspects, async (key) => int((await call("inspect/changes", { key, limit: 1 }, signal)).changes?.[0].revision) > absentAt.get(key));
+  const history = await changesAfter(prefix, oldest, keys.length / KEYS_PER_HISTORY_PAGE, signal);
+  if (!history) return askEach(keys);
+
+  function mayHaveChanged({ kv, puts, deletes, revision }) {
+    const common = fromBase64(kv?.key);
+    const covered = int(puts) + int(deletes) > 1 ? names.filter((name) => name.startsWith(common)).map(btoa) : [kv.key];
+    return covered.filter((key) => int(revision) > absentAt.get(key));
   }
+  const created = new Set(history.isComplete ? history.later.filter(({ puts }) => puts).flatMap(mayHaveChanged) : keys);
+  const deletions = history.later.filter(({ deletes }) => deletes && created.size)
+    .map((change) => ({ revision: int(change.revision), suspects: mayHaveChanged(change).filter((key) => created.has(key)) }))
+    .filter(({ suspects }) => suspects.length);
+  const unchecked = new Set(deletions.flatMap(({ suspects }) => suspects));
+  if (unchecked.size <= deletions.length) return askEach([...unchecked]);
+
+  // One read for each deletion shows which of its suspects existed just before.
+  const found = new Set(), unreadable = new Set();
+  await select(deletions, async ({ revision, suspects }) => {
+    const range = { key: suspects[0], range_end: btoa(`${atob(suspects.at(-1))}\0`) };
+    try {
+      const { kvs = [] } = await call("kv/range", { ...range, keys_only: true, revision: revision - 1, min_create_revision: oldest + 1 }, signal);
+      for (const { key } of kvs) if (revision > absentAt.get(key)) found.add(key);
+    } catch (error) {
+      if (error.status !== 403 && !/compacted/.test(error.message)) throw error;
+      for (const key of suspects) unreadable.add(key);
+    }
+  });
+  return new Set([...found, ...(await askEach([...unreadable]))]);
 }
+
+const allAt = (keys, revision) => new Map(keys.map((key) => [key, revision]));
 
 /** Read the keys that a revision changed, under any prefix.  `isPartial` is true if the user may not see them all. */
 export async function readUndo(revision, signal) {
@@ -115,42 +155,52 @@ export async function readUndo(revision, signal) {
   const keys = [...put, ...deleted];
   const [{ records: target }, { records: now, revision: current }] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
   const isMissing = (key) => !now.has(key);
-  const deletedSince = new Set([...put.filter(isMissing), ...(await deletedAgain(deleted.filter(isMissing), change.kv?.key, revision, signal))]);
-  const [leases, isComplete] = await Promise.all([existingLeases(target, signal), canReadAllKeys(signal)]);
-  return { target, now, leases, keys, prefix: change.kv?.key, revision: current, unchangedSince: revision, deletedSince, isPartial: !isComplete };
+  const deletedSince = new Set([...put.filter(isMissing), ...(await deletedAgain(allAt(deleted.filter(isMissing), revision), change.kv?.key, signal))]);
+  const [leases, isPartial] = await Promise.all([existingLeases(target, signal), mayHideKeys("", true, signal)]);
+  return { target, now, leases, keys, prefix: change.kv?.key, revision: current, unchangedSince: revision, deletedSince, isPartial };
 }
 
 /**
- * Read the keys that an Execution has written, or may have.
+ * Read the keys that an Execution has written, or may have: all of them, or those of the writes `only`.
  *
  * The target is the records that the plan replaced, so it needs no history and leaves other clients' writes alone.
+ * `late` lists the writes whose transaction got no response and may still arrive.  They are not among the `keys`.
  */
-export async function readUndoOfPlan(execution, signal) {
-  const keys = execution.list("written", "unconfirmed").map(({ key }) => key);
-  const { records: now, revision } = await readKeys(keys, 0, signal);
+export async function readUndoOfPlan(execution, only, signal) {
+  const wanted = new Set((only ?? execution.list("written", "unconfirmed")).map(({ key }) => key));
+  const { records: now, revision } = await readKeys([...wanted], 0, signal);
   execution.confirm(now, revision);
-  const written = execution.list("written"), writes = execution.list("written", "unconfirmed");
+  const sent = execution.list("written", "unconfirmed").filter(({ key }) => wanted.has(key));
+  const isLate = ({ key, before, outcome }) => outcome === "unconfirmed" && now.get(key)?.mod_revision === before?.mod_revision;
+  const writes = sent.filter((write) => !isLate(write)), keys = writes.map(({ key }) => key);
   const target = new Map(writes.filter(({ before }) => before).map(({ key, before }) => [key, before]));
   // A write that is still unconfirmed has no revision, so any record but the one that it was to replace is a conflict.
   const unchangedSinceByKey = new Map(writes.map((write) => [write.key, write.revision ?? int(write.before?.mod_revision)]));
-  const isMissing = ({ key }) => !now.has(key), last = Math.max(0, ...written.map((write) => write.revision));
-  const put = writes.filter((write) => write.after && isMissing(write)).map(({ key }) => key);
-  const deleted = written.filter((write) => !write.after && isMissing(write)).map(({ key }) => key);
-  const deletedSince = new Set([...put, ...(await deletedAgain(deleted, "", last, signal))]);
-  const leases = await existingLeases(target, signal), unconfirmed = execution.list("unconfirmed");
-  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, unconfirmed };
+  const missing = writes.filter(({ key }) => !now.has(key));
+  const put = missing.filter(({ after }) => after).map(({ key }) => key);
+  const deletedAt = new Map(missing.filter(({ after }) => !after).map((write) => [write.key, write.revision]));
+  const deletedSince = new Set([...put, ...(await deletedAgain(deletedAt, "", signal))]);
+  const leases = await existingLeases(target, signal);
+  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, late: sent.filter(isLate) };
+}
+
+/** Return the states that a preview showed, with the current records. */
+export async function readCurrent(shown, signal) {
+  const keys = [...(shown.keys ?? []), ...(shown.late ?? []).map(({ key }) => key)];
+  const { records: now, revision } = await (shown.range ? scan(shown.range, shown.command, signal) : readKeys(keys, 0, signal));
+  return { ...shown, now, revision };
 }
 
 /**
- * Read the current records of the states that a preview showed.
+ * Like readCurrent(), but also find the keys that were deleted since the preview.
  *
  * Their plan has no write that the preview lacked: each key that has changed since is a conflict, as with
  * `revert --unchanged-since`.  The target is kept, so a compaction does no harm.
  */
 export async function readAgain(shown, signal) {
-  const { records: now, revision } = await (shown.range ? scan(shown.range, shown.command, signal) : readKeys(shown.keys, 0, signal));
-  const missing = [...shown.target.keys()].filter((key) => !now.has(key));
+  const current = await readCurrent(shown, signal);
+  const missing = [...shown.target.keys()].filter((key) => !current.now.has(key));
   const deleted = missing.filter((key) => shown.now.has(key));
-  const recreated = await deletedAgain(missing.filter((key) => !shown.now.has(key)), shown.prefix, shown.revision, signal);
-  return { ...shown, now, revision, deletedSince: new Set([...(shown.deletedSince ?? []), ...deleted, ...recreated]) };
+  const recreated = await deletedAgain(allAt(missing.filter((key) => !shown.now.has(key)), shown.revision), shown.prefix, signal);
+  return { ...current, deletedSince: new Set([...(shown.deletedSince ?? []), ...deleted, ...recreated]) };
 }

@@ -1,12 +1,12 @@
 // Shared components.  Strings only ever become text nodes.
 
 import { state } from "./api.js";
-import { escapeBytes, label, time } from "./format.js";
+import { count, escapeBytes, fromBase64, label, time } from "./format.js";
 import { patchChildren } from "./patch.js";
 
 const nodes = (children) => children.flat(Infinity).filter(Boolean);
 export const fill = (element, ...children) => element.replaceChildren(...nodes(children));
-/** Like fill(), but keep the focus, selection and scroll positions.  False if a selection held a change back. */
+/** Like fill(), but keep the focus, selection and scroll positions. */
 export const patch = (element, ...children) => patchChildren(element, h("", children));
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -30,8 +30,8 @@ export function link(view, parameters = {}) {
   return `#/${view}${query && `?${query}`}`;
 }
 
-export function currentRoute() {
-  const [view, query = ""] = location.hash.slice(2).split("?");
+export function parseRoute(hash) {
+  const [view, query = ""] = hash.slice(2).split("?");
   const decode = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
   return [view, Object.fromEntries(query.split("&").map((pair) => pair.split("=").map(decode)))];
 }
@@ -41,11 +41,27 @@ export const button = (text, onclick, style = "") => h(`button${style}`, { type:
 export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
 export const notice = (tone, ...text) => h(`.notice.${tone}`, { role: tone === "bad" ? "alert" : "status" }, text);
 export const empty = (title, hint) => h(".empty", h("strong", title), hint && h("span", hint));
+/** An empty result for a range of which mayHideKeys() is true. */
+export const nothingReadable = (noun) => empty(`No ${noun} that you may read`, "Your roles may hide others.");
 export const card = (title, actions, ...body) => h("section.card", h(".head", h("h2", title), actions), body);
 /** Return the properties that let the keyboard scroll an element. */
 export const scrollable = (name) => ({ tabIndex: 0, role: "group", ariaLabel: name });
 export const checkbox = (text, properties) => h("label.check", h("input", { type: "checkbox", ...properties }), text);
 export const field = (name, input) => h("label.field", h("span", name), input);
+
+const nameOf = ({ key, reason }) => label(fromBase64(key), Infinity) + (reason ? `: ${reason}` : "");
+export const nameLine = (record) => h(".mono.name", nameOf(record));
+
+/** Render the first `most` records or writes, and let the user expand the names of the rest. */
+export const listed = (records, most, render, noun) => [
+  records.slice(0, most).map(render),
+  records.length > most && h("details", { ontoggle: ({ target }) => target.scrollIntoView({ block: "nearest" }) },
+    h("summary", `Show ${count(records.length - most, `more ${noun}`)}`),
+    h("pre.value", scrollable("More keys"), records.slice(most).map(nameOf).join("\n"))),
+];
+const NAMES_MAX = 5;
+export const keysNotice = (tone, records, text) =>
+  records.length && notice(tone, `${count(records.length, "key")} ${text}`, listed(records, NAMES_MAX, nameLine, "key"));
 
 /** Create a table.  Columns from `firstNumeric` on are aligned to the right. */
 export function table(heads, rows, firstNumeric = Infinity) {
@@ -99,7 +115,7 @@ export function searchField(ariaLabel, hint, onSearch, signal) {
 const PAUSE_MS_MAX = 5000, OLD_MS = 5000;
 
 /**
- * Return an element that shows render(await load()), and reloads whenever version() changes or on reload().
+ * Return an element that shows render(await load()), and reloads whenever version() changes, after an error, or on reload().
  *
  * redraw() renders the same data again.  After a load it pauses for `backoff` times as long as that took, so an
  * open tab costs the member little.  The pause has a limit, because a slow load may only have waited for a leader.
@@ -111,7 +127,10 @@ export function live(signal, { load, render, version, backoff = 10, denied }) {
   const element = h(".live", h(".empty", "Loading…"));
   let loaded, shown, content, due = 0, reloads = 0, isLoading = false, currentAt = null, ageNote = "";
   const isHeldBack = () => element.classList.contains("held");
-  const draw = () => element.classList.toggle("held", !patch(element, ageNote && h(".age.warn", ageNote), content()));
+  function draw() {
+    const isComplete = patchChildren(element, h("", ageNote && h(".age.warn", ageNote), content()), true);
+    element.classList.toggle("held", !isComplete);
+  }
   element.redraw = () => {
     getSelection().removeAllRanges();
     draw();
@@ -141,8 +160,7 @@ export function live(signal, { load, render, version, backoff = 10, denied }) {
     } catch (error) {
       if (reloads !== reloadsBefore) return;
       show(error.message, () => (error.status === 403 ? empty("Permission denied", denied ?? error.message) : notice("bad", error.message)));
-      currentAt = null;
-      if (error.isTransient) loaded = undefined;
+      [currentAt, loaded] = [null, undefined];
       due = performance.now() + (error.status === 403 ? 10000 : 1000);
     }
   }

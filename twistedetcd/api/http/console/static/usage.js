@@ -1,11 +1,11 @@
 // The usage view: space by prefix, and load by client.
 
-import { call } from "./api.js";
+import { call, mayHideKeys } from "./api.js";
 import { count, fromBase64, int, label, number, size, time } from "./format.js";
-import { bar, breadcrumbs, button, card, empty, fill, h, keyLink, link, live, notice, table } from "./ui.js";
+import { bar, breadcrumbs, button, card, empty, fill, h, keyLink, link, live, nothingReadable, notice, table } from "./ui.js";
 
-function space({ rows, total, omitted }) {
-  if (!rows) return empty("No keys under this prefix");
+function space({ rows, total, omitted, isHidden }) {
+  if (!rows) return isHidden ? nothingReadable("keys") : empty("No keys under this prefix");
   const largest = int(rows[0].live_bytes) + int(rows[0].history_bytes);
   const figures = (row) => [number(row.keys), size(row.live_bytes), size(row.history_bytes)];
   const legend = h(".legend", h("span", "Live"), h("span", "History, which compaction frees"));
@@ -33,7 +33,8 @@ export function usageView(page, { prefix = "" }, signal) {
   // A measurement reads every record under the prefix, so only Refresh repeats it.
   async function load() {
     const measuredAt = Date.now();
-    return { ...(await call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal)), measuredAt };
+    const usage = await call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal);
+    return { ...usage, measuredAt, isHidden: !usage.rows && (await mayHideKeys(prefix, true, signal)) };
   }
   const render = (usage) => [h(".measured.muted", `Measured at ${time(usage.measuredAt)}`), space(usage)];
   const chart = live(signal, { load, render });

@@ -39,14 +39,28 @@ function leaseWarning(original, current) {
  * prepare(record) returns the write that replaces a record.  explain(write, current, isUnconfirmed) returns the
  * notices for a conflict.  The `submit` button only ever replaces the record `before`.  Overriding a conflict takes
  * the button named `override`, which appears elsewhere and replaces only the record that is shown beside it.
+ * The notices follow the form's fields, so they describe the write that this button would make.
  */
 function writeDialog({ title, style, content, submit, override, busy, before, prepare, explain, hasDraft, onDone }) {
   dialog(title, ({ close, keepOpenWhile, onEscape }) => {
-    let waiting = null, isUnconfirmed = false;
+    let waiting = null, conflict = null, isUnconfirmed = false;
     const status = h(""), stopWaiting = () => waiting?.abort(new Error("You stopped waiting."));
     const cancel = button("Cancel", () => (waiting ? stopWaiting() : close())), actions = h(".actions", cancel, submit);
     keepOpenWhile(() => waiting || hasDraft?.());
     onEscape(stopWaiting);
+
+    function showConflict() {
+      if (!conflict) return;
+      try {
+        const write = prepare(conflict.current);
+        fill(status, write.key === conflict.key && [
+          explain(write, conflict.current, isUnconfirmed),
+          override && h("p", h("button.danger", { isOverride: true, shown: conflict.current }, override)),
+        ]);
+      } catch (error) {
+        fill(status, notice("bad", error.message));
+      }
+    }
 
     async function attempt(write) {
       const { found } = await compareAndSwap([write], waiting.signal), current = found?.get(write.key);
@@ -55,13 +69,14 @@ function writeDialog({ title, style, content, submit, override, busy, before, pr
         close();
         return onDone?.(write);
       }
-      fill(status, explain(write, current, isUnconfirmed),
-        override && h("p", h("button.danger", { isOverride: true, shown: current }, override)));
+      conflict = { key: write.key, current };
+      showConflict();
     }
 
     async function onsubmit(event) {
       event.preventDefault();
       waiting = new AbortController();
+      conflict = null;
       submit.disabled = true;
       fill(cancel, "Stop");
       fill(status, notice("plain", busy));
@@ -77,7 +92,7 @@ function writeDialog({ title, style, content, submit, override, busy, before, pr
       fill(cancel, isUnconfirmed ? "Close" : "Cancel");
       actions.scrollIntoView({ block: "nearest" });
     }
-    return h("form", { onsubmit }, content, status, actions);
+    return h("form", { onsubmit, oninput: showConflict }, content, status, actions);
   }, style);
 }
 
