@@ -10,7 +10,7 @@ USER etcd
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
 # These turn on the conventions of that image, so that a new store needs a password.
-ENV TWISTEDETCD_DEFAULT_DATA_DIRS=/var/lib/etcd/data ALLOW_NONE_AUTHENTICATION=no
+ENV TWISTEDETCD_DEFAULT_DATA_DIRS={name}.etcd:/var/lib/etcd/data ALLOW_NONE_AUTHENTICATION=no
 EXPOSE 2379 2380
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["python", "-c", \

@@ -137,6 +137,11 @@ class ImageTests(SynchronousTestCase):
         for value in ("yes", "True", "1", ""):
             self.assertEqual((), self.configure(ALLOW_NONE_AUTHENTICATION=value).warnings)
 
+    def test_example_dockerfile_finds_the_data_of_a_member_that_has_its_own_flags(self) -> None:
+        text = (ROOT / "docs/examples/Dockerfile").read_text()
+        [candidates] = re.findall(rf"{image.DATA_DIRS_VARIABLE}=(\S+)", text)
+        self.assertIn("{name}.etcd", candidates.split(":"))
+
     def test_example_image_needs_a_password_for_a_new_store(self) -> None:
         [line] = re.findall(r"^ENV (.*)", (ROOT / "docs/examples/Dockerfile").read_text(), re.MULTILINE)
         variables = dict(word.split("=") for word in line.split())
