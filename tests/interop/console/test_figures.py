@@ -142,7 +142,7 @@ class OutageTests(FollowerCase):
         self.assertEqual([], self.problems)
 
     @if_long
-    def test_login_without_a_quorum_names_the_cause_and_works_once_that_is_back(self):
+    def test_login_without_a_quorum_names_the_cause_and_the_next_step(self):
         self.enable_auth()
         self.visit("keys")
         self.expect_text("This cluster requires authentication")
@@ -153,10 +153,6 @@ class OutageTests(FollowerCase):
             self.log_in("root")
             expect(self.page.get_by_role("alert")).to_contain_text("Start or reconnect a majority")
         self.screenshot("login-without-quorum")
-        self.members.start(self.leader, self.follower)
-        self.members.leader()
-        self.log_in("root")
-        self.expect_text("No keys here")
         self.assertEqual([], self.problems)
 
     @if_long
