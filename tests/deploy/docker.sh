@@ -16,15 +16,15 @@ ln -s "$1" .docker/cli-plugins/
 
 start dockerd --bip=$gateway/16
 wait_for docker info
-start python3 -m http.server --bind=$gateway --directory="$3" 8000
+start python3 -m http.server --bind=$gateway --directory="$3" 3142
 
 mkdir base
 tar --extract --file="$2" --directory=base
-echo "deb [trusted=yes] http://$gateway:8000/debian ./" > base/etc/apt/sources.list
+echo "deb [trusted=yes] http://$gateway:3142/debian ./" > base/etc/apt/sources.list
 cat > base/etc/pip.conf << END
 [global]
 no-index = true
-find-links = http://$gateway:8000/python/
+find-links = http://$gateway:3142/python/
 trusted-host = $gateway
 END
 tar --create --directory=base . | docker import - debian:bookworm-slim
