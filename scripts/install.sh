@@ -175,7 +175,12 @@ step_extended() {
 }
 
 step_long() {
-    install_commands chromedriver:chromium-driver buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2
+    install_commands chromedriver:chromium-driver buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2 \
+        firefox-esr:firefox-esr
+
+    # From 1.65 on, Playwright opens no page without emulation.setMediaFeaturesOverride, which Firefox ESR 153 lacks.
+    [ -e "$home/firefox-driver/bin/playwright" ] || pip_install --target="$home/firefox-driver" 'playwright == 1.64.*' ||
+        echo 'Skipping the tests in Firefox: they need Playwright 1.64.'
 
     has weed || install_conda_packages "$home/seaweedfs" seaweedfs ||
         echo 'Skipping the S3 tests: they need weed (SeaweedFS), or micromamba to install it.'

@@ -1,1 +1,1 @@
-"""The web console, and other web pages, in Chromium."""
+"""The web console, and other web pages, in Chromium and Firefox."""

@@ -30,10 +30,10 @@ class ScreenTests(StatementCase):
             self.compacted_value,
             self.changed_part_of_a_line,
             self.ended_lease,
-            self.dump_of_a_leased_key,
             self.click_after_typing,
             self.expired_page,
             self.passing_error,
+            self.dump_of_a_leased_key,
         )
 
     def test_screen_follows_the_state(self):
@@ -148,7 +148,6 @@ class ScreenTests(StatementCase):
         expect(notice.locator(".name")).to_have_text(["/dump/leased"])
         self.screenshot("dump-leased")
         self.press("Close")
-        self.revoke(lease_id)
 
     def click_after_typing(self):
         """The click that commits a typed revision has its own effect too, at that revision."""
@@ -162,12 +161,14 @@ class ScreenTests(StatementCase):
         field.press_sequentially(str(first))
         self.rows.click(delay=100)
         expect(self.value).to_have_text("first")
-        field.fill(str(second))
+        field.clear()
+        field.press_sequentially(str(second))
         self.page.get_by_role("button", name="Revert key").click(delay=100)
         self.expect_dialog(f"to revision {second}", "1 to change")
         self.press("Cancel")
         expect(self.value).to_have_text("second")
-        field.fill(str(first))
+        field.clear()
+        field.press_sequentially(str(first))
         self.page.get_by_role("button", name="Back to live").click(delay=100)
         expect(self.value).to_have_text("third")
 
