@@ -283,6 +283,26 @@ class OutcomeTests(StatementCase):
         self.press("Close")
 
     @if_long
+    def test_undo_is_previewed_after_many_transactions_that_span_its_prefix(self):
+        """A list of the keys that each of these transactions may have put would exhaust the tab's memory."""
+
+        def add_transactions(route):
+            request = route.request.post_data_json
+            if request["limit"] != 1000:
+                return route.continue_()
+            newest = int(request["revision"]) or mistake + 70_000
+            change = {"puts": "2", "kv": {"key": request["key"]}}
+            changes = [change | {"revision": str(newest - age)} for age in range(1000)]
+            return route.fulfill(json={"changes": changes, "next": str(newest - 1000)})
+
+        self.fill("/busy/", 4000)
+        mistake = self.transact(delete(*prefix("/busy/")))
+        self.visit("keys?prefix=/busy/")
+        self.page.route("**/inspect/changes", add_transactions)
+        self.history_row(mistake).get_by_role("button", name="Undo").click()
+        self.expect_dialog("4,000 to restore")
+
+    @if_long
     def test_key_that_was_deleted_again_is_skipped_even_if_its_put_was_compacted(self):
         self.fill("/again/", 120)
         mistake = self.transact(delete(*prefix("/again/")))

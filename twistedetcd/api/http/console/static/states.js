@@ -10,6 +10,9 @@ const KEYS_MAX = 20000, BYTES_MAX = 100e6;
 const PARALLEL_CALLS = 32;
 /** A page of the history takes about as long as asking for the last change of this many keys. */
 const KEYS_PER_HISTORY_PAGE = 50;
+/** A read that scans this many keys takes about as long as asking for the last change of one. */
+const SCANNED_KEYS_PER_CALL = 1000;
+const commonPrefix = (change) => fromBase64(change.kv?.key);
 
 function checkSize(keys, bytes, command) {
   if (keys > KEYS_MAX || bytes > BYTES_MAX) throw new Error(`This is too large for the console. Use ${command}.`);
@@ -103,6 +106,26 @@ async function changesAfter(prefix, revision, pagesMax, signal) {
 }
 
 /**
+ * Return a Map from the common prefix of some of the `changes`, newest first, to the keys that those can have changed.
+ *
+ * Thousands of transactions can each cover thousands of keys, so each prefix is matched only once.
+ */
+function suspectsByPrefix(changes, keys, absentAt) {
+  const newestByPrefix = new Map(changes.map((change) => [commonPrefix(change), int(change.revision)]).reverse());
+  const lengths = new Set(Array.from(newestByPrefix.keys(), (prefix) => prefix.length)), suspects = new Map();
+  for (const name of Array.from(keys, atob).sort()) {
+    const key = btoa(name);
+    for (const length of lengths) {
+      const prefix = name.slice(0, length);
+      if (length > name.length || !(newestByPrefix.get(prefix) > absentAt.get(key))) continue;
+      if (!suspects.has(prefix)) suspects.set(prefix, []);
+      suspects.get(prefix).push(key);
+    }
+  }
+  return suspects;
+}
+
+/**
  * Return the Set of the keys that were created and deleted again.
  *
  * `absentAt` is a Map from keys under `prefix` that are absent now to a revision at which they were absent too.
@@ -110,23 +133,20 @@ async function changesAfter(prefix, revision, pagesMax, signal) {
  * first rules out the keys that no later revision can have put, and those that none can have deleted.
  */
 async function deletedAgain(absentAt, prefix, signal) {
-  const keys = [...absentAt.keys()], names = keys.map(atob).sort(), oldest = Math.min(...absentAt.values());
+  const keys = [...absentAt.keys()], oldest = Math.min(...absentAt.values());
   const askEach = (suspects) =>
     select(suspects, async (key) => int((await call("inspect/changes", { key, limit: 1 }, signal)).changes?.[0].revision) > absentAt.get(key));
   const history = await changesAfter(prefix, oldest, keys.length / KEYS_PER_HISTORY_PAGE, signal);
   if (!history) return askEach(keys);
 
-  function mayHaveChanged({ kv, puts, deletes, revision }) {
-    const common = fromBase64(kv?.key);
-    const covered = int(puts) + int(deletes) > 1 ? names.filter((name) => name.startsWith(common)).map(btoa) : [kv.key];
-    return covered.filter((key) => int(revision) > absentAt.get(key));
-  }
-  const created = new Set(history.isComplete ? history.later.filter(({ puts }) => puts).flatMap(mayHaveChanged) : keys);
-  const deletions = history.later.filter(({ deletes }) => deletes && created.size)
-    .map((change) => ({ revision: int(change.revision), suspects: mayHaveChanged(change).filter((key) => created.has(key)) }))
-    .filter(({ suspects }) => suspects.length);
-  const unchecked = new Set(deletions.flatMap(({ suspects }) => suspects));
-  if (unchecked.size <= deletions.length) return askEach([...unchecked]);
+  const keysOf = (suspects) => [...new Set([...suspects.values()].flat())];
+  const created = history.isComplete ? keysOf(suspectsByPrefix(history.later.filter(({ puts }) => puts), keys, absentAt)) : keys;
+  const laterDeletions = history.later.filter(({ deletes }) => deletes), deleted = suspectsByPrefix(laterDeletions, created, absentAt);
+  const deletions = laterDeletions.map((change) => ({ revision: int(change.revision), suspects: deleted.get(commonPrefix(change)) }))
+    .filter(({ suspects }) => suspects);
+  const unchecked = keysOf(deleted);
+  const costInCalls = deletions.reduce((sum, { suspects }) => sum + 1 + suspects.length / SCANNED_KEYS_PER_CALL, 0);
+  if (unchecked.length <= costInCalls) return askEach(unchecked);
 
   // One read for each deletion shows which of its suspects existed just before.
   const found = new Set(), unreadable = new Set();
@@ -151,7 +171,7 @@ export async function readUndo(revision, signal) {
   if (int(change?.revision) !== revision) throw new Error(`Revision ${revision} is no longer in the history.`);
   const total = int(change.puts) + int(change.deletes);
   checkSize(total, 0, "twistedetcdctl undo");
-  const { put, deleted } = await changedKeys(change, rangeOf(fromBase64(change.kv?.key), total > 1), signal);
+  const { put, deleted } = await changedKeys(change, rangeOf(commonPrefix(change), total > 1), signal);
   const keys = [...put, ...deleted];
   const [{ records: target }, { records: now, revision: current }] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
   const isMissing = (key) => !now.has(key);
