@@ -43,14 +43,15 @@ class NavigationTests(SingleMemberCase):
         self.visit("leases")
         row = self.page.locator("a.lease").nth(19)
         row.scroll_into_view_if_needed()
-        place = "(row) => row.closest('.rows').scrollTop"
+        # Not scrollTop: on a slow machine a note of the list's age appears, and the browser scrolls past it.
+        place = "(row) => row.getBoundingClientRect().y - row.closest('.rows').getBoundingClientRect().y"
         row.hover()
         before = row.evaluate(place)
         row.click()
         expect(self.page.get_by_role("heading", name=f"Lease {self.lease_ids[19]:x}")).to_be_in_viewport()
         expect(row).to_have_attribute("aria-current", "true")
-        self.assertGreater(before, 0)
-        self.assertEqual(before, row.evaluate(place))
+        self.assertGreater(row.evaluate("(row) => row.closest('.rows').scrollTop"), 0)
+        self.assertAlmostEqual(before, row.evaluate(place), delta=1)
         self.screenshot("opened-lease")
 
     def typed_revision(self):
