@@ -54,6 +54,15 @@ class TimelineExpiryTests(FilesCase):
         self.assertFalse(self.expires(own_end_ms=5000) or self.expires(own_end_ms=4000))
         self.assertTrue(self.expires(member="m2", removed=("m1", "m2")))
 
+    def test_live_timeline_stays_although_a_clock_dates_its_shorter_predecessor_later(self):
+        def timeline(name, member, letters, end_ms):
+            files = self.new(name, member_id=member).record(window_seconds=1).snapshot(time_ms=1000)
+            return files.log(letters=letters, start_ms=1000, end_ms=end_ms)
+
+        own, live = timeline("own", "m1", "ppp", 8000), timeline("live", "m2", "ppp", 4000)
+        history = history_of(own, live, timeline("earlier", "m2", "p", 5000))
+        self.assertEqual([], list(expired_timelines(history, own.coverage, lambda _: False, 900_000)))
+
     def test_copy_stays(self):
         old, own = (self.new(name).record(window_seconds=1).snapshot() for name in "za")
         history = history_of(old, own)

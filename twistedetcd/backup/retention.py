@@ -114,8 +114,11 @@ def expired_timelines(
         window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
         are_windows_known = own.window_seconds and coverage.window_seconds
         is_old = are_windows_known and coverage.last_activity_ms < now_ms - window_ms
+        # The log must agree with the times, because the member's clock may have been set back.
         has_successor = any(
-            one.timeline.member_id == timeline.member_id and one.last_activity_ms > coverage.last_activity_ms
+            one.timeline.member_id == timeline.member_id
+            and one.last_activity_ms > coverage.last_activity_ms
+            and one.timeline.last_index >= timeline.last_index
             for one in history.timelines
         )
         # A timeline stays until the member's own can restore at least as much of the log.
