@@ -191,8 +191,8 @@ class LeaseTests(LeaderChangeScenario):
         )
         calls = [self.ask(first, RENEWAL), self.ask(first, TTL_QUERY)]
         self.run_for(REQUEST_TIMEOUT_SECONDS + 0.5)
-        for call in calls:
-            self.assertIn("no leader", str(self.successResultOf(call)))
+        for call in calls:  # The error depends on whether an attempt is in flight at the deadline.
+            self.assertRegex(str(self.successResultOf(call)), "no leader|request timed out")
         self.assertEqual({first.member_id}, {packet.sender for packet in requests})
         self.assertLess(len(requests), 40 * REQUEST_TIMEOUT_SECONDS)
 
