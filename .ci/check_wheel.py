@@ -1,7 +1,5 @@
 """Check an installed wheel. `make dist` runs this with the Python of a fresh virtual environment."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Command line of the benchmark: ``python -m benchmarks``."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -1,7 +1,5 @@
 """``python -m benchmarks.backup``: measure archiving, a large restore, a rehearsal, or encryption."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

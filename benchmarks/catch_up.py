@@ -7,8 +7,6 @@ The peers use mutual TLS.
 The reported time includes the start of the process.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -1,7 +1,5 @@
 """Draw the throughput ratios of a ``--json`` report: ``python -m benchmarks.chart REPORT > chart.svg``."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping
 from html import escape

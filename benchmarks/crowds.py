@@ -7,8 +7,6 @@ The TLS clients only complete a handshake, with elliptic-curve certificates. One
 crowd, so its own time counts too.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json
@@ -188,7 +186,7 @@ def _prepare_logins(server: Server, cleanup: ExitStack, logins_per_second: int) 
             with closing(Client(server.port, LOGIN_TIMEOUT_SECONDS)) as client:
                 client.metadata = [(b"grpc-timeout", b"%dS" % LOGIN_TIMEOUT_SECONDS)]
                 client.call(AUTH + b"Authenticate", request)
-        except (CallError, TimeoutError):
+        except CallError, TimeoutError:
             return False
         return time.monotonic() < deadline
 

@@ -1,7 +1,5 @@
 """``python -m benchmarks.dump``: the peak memory of both ``dump`` commands on a large store."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """``python -m benchmarks.inspection``: time browsing, ``du``, ``top`` and ``revert`` on a large store."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

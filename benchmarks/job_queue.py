@@ -8,8 +8,6 @@ alternate between the short and the long queue, so that other load affects both 
 queue object, so that no state in the client can help.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import ExitStack

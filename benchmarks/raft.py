@@ -1,7 +1,5 @@
 """``python -m benchmarks.raft``: benchmark the Raft core without any I/O."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

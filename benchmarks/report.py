@@ -1,7 +1,5 @@
 """Print a ``--json`` file as Markdown tables: ``python -m benchmarks.report REPORT``."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The results of a run, in the form that ``--json`` saves and that `report` and `chart` read."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ Measure reads and lease renewals beside writers on a slow disk: ``python -m benc
 request calls the leader with short pauses.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -4,8 +4,6 @@
 One member verifies its store without a break, and another never does.  Rounds alternate between them.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import sys

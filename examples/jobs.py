@@ -8,8 +8,6 @@ Start a member with ``make run``, then start each worker:
 Submit a job with ``etcdctl put jobs/1 'some words'``.  If you stop the leader, the next worker takes over.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -10,8 +10,6 @@ the lock is lost, because another process may then hold it.  The exit status is 
 signal that killed it, or 1 if the lock was lost.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -9,8 +9,6 @@ Start a member with ``make run``, then run:
 A server stays registered while it runs.  If it is killed, its entry expires within a few seconds.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import suppress

@@ -8,8 +8,6 @@ Start a member with ``make run``, then run:
 Change a setting with ``etcdctl put settings/greeting Salut``.  Deleting the key restores the default.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -7,8 +7,6 @@ The application embeds a member, so it needs no separate server; its data direct
 window receives the existing notes, and then every change, as server-sent events.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -5,8 +5,6 @@ protoc (from grpcio-tools, a development dependency) parses the files and writes
 not used, because they register in the default descriptor pool and reject older protobuf runtimes.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

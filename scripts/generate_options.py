@@ -4,8 +4,6 @@ Generates ``options.py`` from the flag table.  ``make flags`` runs this module.
 Type checkers read source files only, so `Options` cannot be built at run time.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import indent, wrap
 
@@ -15,8 +13,6 @@ OPTIONS_PATH = Path(__file__).resolve().parents[1] / "twistedetcd" / "config" / 
 
 _OPTIONS_HEADER = '''\
 """The flags as Python keyword arguments.  Generated from the flag table by ``make flags``; do not edit."""
-
-from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import timedelta

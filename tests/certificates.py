@@ -1,7 +1,5 @@
 """Test CAs, and the certificates and CRLs that they write to files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The descriptors and files that this process has open, on systems with and without ``/proc``."""
 
-from __future__ import annotations
-
 import os
 import resource
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the objects that only the cyclic garbage collector can free."""
 
-from __future__ import annotations
-
 import gc
 import platform
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Replaces the system calls that sync, in the same way on every system."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

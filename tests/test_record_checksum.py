@@ -1,7 +1,5 @@
 """A store's checksum follows every write, detects changed records, and accuses no other writer."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from random import Random

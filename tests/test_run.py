@@ -1,7 +1,5 @@
 """The command line of ``twistedetcd run``, and the environment of its command."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

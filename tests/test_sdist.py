@@ -1,7 +1,5 @@
 """The sdist is a complete copy of the repository."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

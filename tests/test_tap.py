@@ -1,7 +1,5 @@
 """The twistd plugin: flags become a service or an exit status."""
 
-from __future__ import annotations
-
 import atexit
 import errno
 import gc

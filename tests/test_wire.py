@@ -1,7 +1,5 @@
 """The hand-written raftpb encoders and decoders, compared with the protobuf library."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Classifies the errors that stop a member, and reports them to its in-process clients."""
 
-from __future__ import annotations
-
 from twistedetcd.errors import EtcdError, StoppedError
 
 

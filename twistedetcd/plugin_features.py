@@ -6,13 +6,11 @@ A member also works without them, and finds them by `has_feature`.  So a plugin 
 keeps a feature if it forwards the attribute, and otherwise loses what the protocol's docstring says.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cache
 from inspect import get_annotations
-from typing import TYPE_CHECKING, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, TypeGuard
 
 if TYPE_CHECKING:
     from typing import Protocol
@@ -21,8 +19,6 @@ if TYPE_CHECKING:
 else:
     # A real protocol would deny the subclasses of a built-in plugin their own metaclass or order of bases.
     Protocol = object
-
-_FeatureT = TypeVar("_FeatureT")
 
 
 class PreallocatingWAL(Protocol):
@@ -86,7 +82,7 @@ class PeerAddressChecker(Protocol):
         """The last peer that was served although its certificate did not match, or an empty string."""
 
 
-def has_feature(plugin: object, protocol: Callable[..., _FeatureT]) -> TypeGuard[_FeatureT]:
+def has_feature[FeatureT](plugin: object, protocol: Callable[..., FeatureT]) -> TypeGuard[FeatureT]:
     """
     Return whether a plugin has a value other than ``None`` for each attribute of one of these protocols.
 

@@ -15,8 +15,6 @@ damage.  It therefore carries a *stamp*, a hash of the store's position, and cou
 4. Conversion to etcd may add the default auth revision, so that record is never counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain, islice

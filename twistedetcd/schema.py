@@ -5,8 +5,6 @@ Names and encodings match etcd's, so that snapshots are interchangeable.
 Buckets and keys may be added, but the meaning of a released one never changes.
 """
 
-from __future__ import annotations
-
 KEY = b"key"
 """The mvcc bucket: encoded revision → ``mvccpb.KeyValue``; written once, removed by compaction."""
 

@@ -7,12 +7,10 @@ hand; everything else goes through the generated classes.  Decoding all messages
 7% more CPU time for a put through a follower, and much more without its C extension, as on musl and PyPy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from google.protobuf import message as protobuf
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -34,8 +32,6 @@ from twistedetcd.util.varint import (
     read_varint,
     varint,
 )
-
-ProtobufMessageT = TypeVar("ProtobufMessageT", bound=protobuf.Message)
 
 _WIRE_TYPE_VARINT, _WIRE_TYPE_DELIMITED = 0, 2
 _MESSAGE_ENTRIES_FIELD_TAG = 7 << 3 | _WIRE_TYPE_DELIMITED
@@ -472,7 +468,9 @@ def _encode_delimited_field(tag: bytes, data: bytes) -> bytes:
     return tag + varint(len(data)) + data
 
 
-def _parse_protobuf(message_class: type[ProtobufMessageT], data: bytes, type_name: str) -> ProtobufMessageT:
+def _parse_protobuf[ProtobufMessageT: protobuf.Message](
+    message_class: type[ProtobufMessageT], data: bytes, type_name: str
+) -> ProtobufMessageT:
     try:
         message = message_class.FromString(data)
     except protobuf.DecodeError as error:

@@ -1,7 +1,5 @@
 """Runs a kube-apiserver on a member, and calls its API."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import time
@@ -79,7 +77,7 @@ def start_apiserver(
         try:
             connection.open("GET", "/readyz")
             return port
-        except (OSError, BenchError):
+        except OSError, BenchError:
             time.sleep(0.5)
         finally:
             connection.close()

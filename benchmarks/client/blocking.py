@@ -1,7 +1,5 @@
 """A synchronous gRPC client for benchmarks."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator, Sequence

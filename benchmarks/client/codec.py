@@ -5,8 +5,6 @@ It is fast enough to generate benchmark load and supports only what that require
 stream's initial flow-control window.  Applications use `twistedetcd.protocols.http2.client` instead.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from urllib.parse import unquote
 

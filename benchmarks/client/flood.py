@@ -5,8 +5,6 @@ Like etcd's Go client, they obey the connection's window, drop a request that ti
 and cancel one that times out afterwards.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import time
@@ -92,7 +90,7 @@ class _Connection:
             if not data:
                 raise ServerFaultError("the server closed the connection")
             responses = self._parser.receive(data)
-        except (ServerFaultError, ConnectionError):
+        except ServerFaultError, ConnectionError:
             self.close()
             self._connect()
             return 0

@@ -1,7 +1,5 @@
 """gRPC method paths and encoded requests. Keys are 18 bytes and values 256 bytes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

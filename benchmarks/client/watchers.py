@@ -5,8 +5,6 @@ Every event's value contains the same marker, so counting markers counts events,
 them into messages and frames.
 """
 
-from __future__ import annotations
-
 import selectors
 import ssl
 import time

@@ -5,8 +5,6 @@ Each finished step is saved, so the same command resumes an interrupted run, and
 failed. The pages change only once all steps have valid results. benchmarks/RESULTS.md lists what a run needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """What a run needs, and what must stay the same so that its steps belong together."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.metadata
 import importlib.util

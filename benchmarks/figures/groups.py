@@ -1,7 +1,5 @@
 """The separate benchmarks as groups of rows, so that all results have one format."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial

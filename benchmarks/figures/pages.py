@@ -1,7 +1,5 @@
 """Put generated text between the markers of a page, and leave its prose alone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 

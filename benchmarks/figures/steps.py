@@ -1,7 +1,5 @@
 """What ``make figures`` measures, in steps that are saved one by one."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from pathlib import Path

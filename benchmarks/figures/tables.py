@@ -1,7 +1,5 @@
 """The generated parts of the manual and the README, by the names of their markers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf

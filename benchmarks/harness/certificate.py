@@ -1,7 +1,5 @@
 """A temporary self-signed certificate for the TLS benchmarks."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

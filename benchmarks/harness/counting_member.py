@@ -5,8 +5,6 @@ This file imports nothing from `benchmarks`, so that the interpreter of another 
 On SIGUSR2 the member writes its `Counts` as JSON beside its data directory.
 """
 
-from __future__ import annotations
-
 import cProfile
 import json
 import signal

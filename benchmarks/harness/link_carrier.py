@@ -6,8 +6,6 @@ of changed links, and the response is a line with the bytes carried so far. It e
 It imports only the standard library, so that it runs as a script from any directory.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import os

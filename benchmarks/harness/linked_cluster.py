@@ -1,7 +1,5 @@
 """A cluster with one member on each host of a `benchmarks.harness.links.Network`, and mutual peer TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -6,8 +6,6 @@ Each host is a new network namespace, with a loopback interface and a TUN device
 start and retransmission. The namespaces have no names, and vanish with their last process and socket.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Describe the benchmark host, since results are comparable only on the same machine."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

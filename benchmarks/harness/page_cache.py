@@ -1,7 +1,5 @@
 """Puts a running member's store into the page cache, or evicts it."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Child process management, with cleanup and CPU accounting."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

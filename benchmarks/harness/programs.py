@@ -1,7 +1,5 @@
 """Locate the server executables and build their command lines."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shlex

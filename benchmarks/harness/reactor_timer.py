@@ -6,8 +6,6 @@ because they depend on the disk. On SIGUSR2 the longest iteration and fsync sinc
 written, in seconds, to the file named by the ``TURNS_FILE`` environment variable.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Start server processes and wait until they are ready."""
 
-from __future__ import annotations
-
 import signal
 import time
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Run measurements in alternating rounds and record their results."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys
@@ -11,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from benchmarks.harness.certificate import make_certificate
 from benchmarks.harness.processes import BenchError, ChildProcesses
@@ -25,9 +23,6 @@ FAILURES = (BenchError, subprocess.SubprocessError, *SERVER_ERRORS)
 class Named(Protocol):
     @property
     def name(self) -> str: ...
-
-
-Subject = TypeVar("Subject", bound=Named)
 
 
 class Group(NamedTuple):
@@ -102,7 +97,7 @@ class Session:
                 for member in (member for server in servers for member in (server, *server.peers)):
                     member.client.close()
 
-    def compare(
+    def compare[Subject: Named](
         self,
         rows: Sequence[Row],
         subjects: Sequence[Subject],

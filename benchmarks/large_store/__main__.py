@@ -5,8 +5,6 @@ twistedetcd runs first, then the program in the ETCD environment variable with t
 is 1 if a step or a write fails, if data differs, or if an election happens.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

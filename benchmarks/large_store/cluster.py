@@ -1,7 +1,5 @@
 """The members that hold the store, and the state that they are expected to have."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The keys and values of the store, which are computed from their numbers instead of being kept."""
 
-from __future__ import annotations
-
 import math
 import random
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Background threads that observe a step: a sampler of disk and memory use, and clients that write."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator

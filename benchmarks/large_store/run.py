@@ -1,7 +1,5 @@
 """Run the steps on one server, and check the cluster after each of them."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
@@ -35,9 +33,7 @@ class Outcome:
     details: list[str] = field(default_factory=list)
 
 
-def run(
-    program: Program, steps: Sequence[Step], settings: Settings, parent: Path
-) -> Generator[Outcome, None, None]:
+def run(program: Program, steps: Sequence[Step], settings: Settings, parent: Path) -> Generator[Outcome]:
     """Yield the outcome of each step until one cannot be completed. Closing this deletes all data."""
     with (
         TemporaryDirectory(prefix="twistedetcd-bench-", dir=parent) as name,

@@ -1,7 +1,5 @@
 """The timed operations. Each returns its figures, and leaves a running cluster for the next one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

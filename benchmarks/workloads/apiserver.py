@@ -1,7 +1,5 @@
 """The store's CPU time under a real kube-apiserver, which connects with mutual TLS."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ Operations on many keys at once, startup time, and memory use.
 For a snapshot, etcd sends its file as it is, while twistedetcd encodes and verifies every record.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 import time

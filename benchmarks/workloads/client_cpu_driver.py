@@ -8,8 +8,6 @@ This file runs as a script in the client's own virtual environment, as ``client_
 and iterated, and per change that is written and then read from that mirror.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

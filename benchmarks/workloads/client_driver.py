@@ -8,8 +8,6 @@ conflicting dependencies. It prints calls/s as a JSON list: sequential gets, 500
 puts, 500 concurrent puts.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -8,8 +8,6 @@ because a machine's speed drifts by more than the servers differ.
 Each figure is a median over `TURNS_PER_ROUND` turns in each round.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

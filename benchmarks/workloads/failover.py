@@ -1,7 +1,5 @@
 """The time without writes after the leader of three members is killed."""
 
-from __future__ import annotations
-
 import signal
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The workloads that etcd's own ``benchmark`` program runs, through the Go client."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

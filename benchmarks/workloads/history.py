@@ -4,8 +4,6 @@ The CPU time of maintenance on a store that is mostly history, written in no ord
 The store is in the page cache before each job of a running member, except the cold compaction.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -6,8 +6,6 @@ The snapshot is saved on the member's own disk.
 ``--keys=1000000`` measures ten times the default size.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Puts and gets with 500 in flight on one connection, which need no Go, and the backend comparison."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Compare this package's clients with other Python etcd clients, against a twistedetcd member."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -5,8 +5,6 @@ Importing Python modules takes most of twistedetcd's start, while etcd's first p
 delay of up to a second.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from statistics import median
 

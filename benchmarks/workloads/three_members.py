@@ -10,8 +10,6 @@ The clusters of all programs run at once and take short turns, because a machine
 the servers differ. A round is one turn of each cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Watch throughput and latency. A run is valid if the expected number of events arrives."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Print docs/errors.md, the reference of client-visible errors.  Run by ``make errors``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Link the API reference to Python's and Twisted's documentation without downloadi
 `make docs` uses `System` as pydoctor's system class.
 """
 
-from __future__ import annotations
-
 import builtins
 import inspect
 import sys
@@ -32,7 +30,7 @@ class ImportingInventory(SphinxInventory):
             return None
         try:
             found = resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             return None
         parent, _, last = name.rpartition(".")
         if package != "twisted":

@@ -1,7 +1,5 @@
 """Rewrite the route table at the end of docs/json-api.md.  Run by ``make json-routes``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

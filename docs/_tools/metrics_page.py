@@ -5,8 +5,6 @@ The page is made from a scrape of a member that has had one event of each kind, 
 is exported only once it has a series.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from types import SimpleNamespace

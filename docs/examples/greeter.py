@@ -4,8 +4,6 @@ A standalone gRPC service on Twisted, with its own messages, methods and port, t
 Run it with ``python docs/examples/greeter.py [PORT]``.  It prints the port that it listens on.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """``python -m scripts.fuzz``: run the fuzz targets or replay one case."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Fuzz target for flags, environment variables and the configuration file."""
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

@@ -5,8 +5,6 @@ Only meta pages have checksums, so corruption may go undetected. Even then, keys
 larger than the file, and only ``SnapshotImageError`` may be raised.
 """
 
-from __future__ import annotations
-
 import re
 from random import Random
 

@@ -1,7 +1,5 @@
 """Fuzz targets for etcd's peer protocol: its streams, its requests, and its responses to peer RPCs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from contextlib import suppress

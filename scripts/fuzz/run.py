@@ -1,7 +1,5 @@
 """The fuzzing loop, which seeds each case separately, and helpers that mutate input."""
 
-from __future__ import annotations
-
 import random
 import traceback
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The registry of fuzz targets, by name."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

@@ -5,8 +5,6 @@ Barring a checksum collision, it must never return an entry that was not saved, 
 file and offset.
 """
 
-from __future__ import annotations
-
 import re
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Fuzz targets for HPACK, HTTP/2 connections and gRPC messages."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from typing import Any

@@ -1,9 +1,7 @@
 """Fake calls, and a test case that serves the whole method table on an in-memory member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -14,8 +12,6 @@ from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import message_prefix
 from twistedetcd.protocols.grpc.server import Request
 from twistedetcd.protocols.http2.framing import SendQueue
-
-Response = TypeVar("Response")
 
 
 class FakeConnection:
@@ -141,7 +137,7 @@ class APICase(SynchronousTestCase):
         fake: FakeCall = call
         return fake
 
-    def call(
+    def call[Response](
         self, path: str, request: Any, response: type[Response], *headers: tuple[bytes, bytes]
     ) -> Response:
         """Make a call that succeeds within one reactor turn, and return its response."""

@@ -1,7 +1,5 @@
 """Reads a member's metrics."""
 
-from __future__ import annotations
-
 from prometheus_client.parser import text_string_to_metric_families
 
 

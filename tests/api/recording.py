@@ -9,8 +9,6 @@ The member must be fresh, with ``--bcrypt-cost=4``.  ``jwt`` instead of ``matrix
 the user whose token was sent, and the response; the request follows from the seed.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

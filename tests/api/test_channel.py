@@ -1,7 +1,5 @@
 """The in-process channel passes the `IChannel` conformance suite."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from twisted.internet.task import Clock

@@ -5,8 +5,6 @@ The cases come from the table of RPCs and from the descriptors of their requests
 covered.  Work is counted in lines of Python, which leaves out what a C extension does within one call.
 """
 
-from __future__ import annotations
-
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator

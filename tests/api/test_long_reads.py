@@ -1,7 +1,5 @@
 """The handlers pass each long read's connection and kind to the scheduler."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

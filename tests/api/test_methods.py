@@ -1,7 +1,5 @@
 """Rules that hold for every gRPC method, supported or not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """``/metrics`` reports the member's state at the time of the scrape."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from math import inf

@@ -1,7 +1,5 @@
 """A member makes the same authorization decisions as a real etcd did; see `tests.api.recording`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

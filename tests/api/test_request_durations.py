@@ -1,7 +1,5 @@
 """``etcd_server_request_duration_seconds`` counts each request once, with etcd 3.7's labels and buckets."""
 
-from __future__ import annotations
-
 from tests.api.calls import APICase
 from tests.api.metric_samples import samples
 from tests.api.rpc.test_kv import TXN

@@ -1,7 +1,5 @@
 """An in-memory store applier, and shorthands for building requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.mvcc.stores import Stack

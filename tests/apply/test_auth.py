@@ -1,7 +1,5 @@
 """The appliers that enforce permissions, alarms and the quota."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

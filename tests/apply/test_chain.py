@@ -1,7 +1,5 @@
 """The order of appliers in a chain."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """How committed requests change leases and their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Ranges: limit, filters, order, count."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest import mock

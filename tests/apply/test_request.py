@@ -1,7 +1,5 @@
 """Encoding and decoding of requests in Raft log entries."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

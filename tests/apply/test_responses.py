@@ -1,7 +1,5 @@
 """Hand-encoded responses match protobuf's encoding byte for byte."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

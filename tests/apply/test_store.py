@@ -1,7 +1,5 @@
 """`StoreApplier`, the last applier of the chain, with single requests."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 

@@ -1,7 +1,5 @@
 """Transactions: branch selection, validation and effects."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Users, roles and the permissions that result from them."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.auth.caller import NAME_BYTES_MAX, Caller

@@ -8,8 +8,6 @@ creates, because its caller syncs those.  A later file may be lost until its dir
 As on Linux, a failed fsync loses the unsynced writes: a later fsync succeeds without them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The Berkeley DB backend: the conformance suite, and failures specific to its files."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The LMDB backend: the conformance suite, and failures specific to its file."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

@@ -1,7 +1,5 @@
 """Prefetching requests the pages that a reader needs before it needs them, and few others."""
 
-from __future__ import annotations
-
 import os
 import re
 import struct

@@ -1,7 +1,5 @@
 """The pauses of the backend's writer thread."""
 
-from __future__ import annotations
-
 from itertools import count, pairwise
 from types import SimpleNamespace
 from unittest.mock import Mock

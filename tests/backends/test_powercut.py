@@ -1,7 +1,5 @@
 """Every batch that a backend has acknowledged survives a power failure, and the failure of a system call."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

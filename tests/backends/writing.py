@@ -1,7 +1,5 @@
 """A process to trace with ``strace``: it writes batches to a backend, and prints each batch's number."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import closing

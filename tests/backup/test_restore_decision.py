@@ -217,7 +217,7 @@ class DecisionTests(SynchronousTestCase):
         def is_wrong(situation, expected):
             try:
                 return outcome(situation) != expected
-            except (ValueError, RuntimeError, StopIteration):
+            except ValueError, RuntimeError, StopIteration:
                 return True  # Later rows rely on it.
 
         for name in "ROWS_WITH_DATA", "ROWS_WITHOUT_DATA":

@@ -1,7 +1,5 @@
 """The blocking client, on a socket whose server end the test controls."""
 
-from __future__ import annotations
-
 import socket
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The blocking client's response parser."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.client.codec import (

@@ -1,7 +1,5 @@
 """The benchmark harness: server programs, child processes and the machine's description."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

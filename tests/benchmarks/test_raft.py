@@ -1,7 +1,5 @@
 """The Raft microbenchmark."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sys

@@ -1,7 +1,5 @@
 """Reactor iterations are timed separately from fsyncs."""
 
-from __future__ import annotations
-
 from threading import Thread
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Symlinks that install our programs under etcd's names."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Go-compatible parsing of command-line flags, numbers and durations."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cli.flags import (

@@ -6,8 +6,6 @@ Usage: ``python -m tests.client.application ENDPOINT ...``
 The process runs until its standard input is closed, then prints the violations and its operation counts.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -1,7 +1,5 @@
 """A test case with a channel to three in-memory members whose responses the test controls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The network channel, connected to in-memory members."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Channel authentication by password or client certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Streaming RPCs on the network channel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.client.channelcase import AUTHENTICATE, CALL_SECONDS, ChannelCase, failing_with, never_respond

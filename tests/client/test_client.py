@@ -1,10 +1,8 @@
 """The high-level client, against an in-process member with a fake clock."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 from twisted.internet import reactor
@@ -46,7 +44,6 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.util.monotonic import seconds_since_boot
 
-T = TypeVar("T")
 LEASE_REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 
 
@@ -59,7 +56,7 @@ class ClientCase(SynchronousTestCase):
         self.channel = InProcessChannel(methods(self.running.member, 128), self.running.clock)
         self.client = EtcdClient(self.channel, self.running.clock)
 
-    def result(self, pending: Deferred[T] | Coroutine[Any, Any, T], seconds: float = 1.0) -> T:
+    def result[T](self, pending: Deferred[T] | Coroutine[Any, Any, T], seconds: float = 1.0) -> T:
         """Advance the clock for up to ``seconds``, and return the result."""
         done = pending if isinstance(pending, Deferred) else Deferred.fromCoroutine(pending)
         for _ in range(round(seconds * 100)):

@@ -1,7 +1,5 @@
 """Watches, leases and locks keep working through cluster faults."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -1,7 +1,5 @@
 """The channel behind a proxy, which limits the streams of a connection and replaces connections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError

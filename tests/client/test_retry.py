@@ -1,7 +1,5 @@
 """The retry policy, whose rules follow from where etcd's server returns each error."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.client.retry import (

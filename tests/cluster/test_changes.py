@@ -1,7 +1,5 @@
 """Membership changes are validated and take effect when they are applied."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Membership in the v2 store format that etcd's Raft snapshots contain."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Member IDs, member serialization and stored membership."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Membership changes that could lose quorum are rejected before they are proposed."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.members import Member

@@ -1,7 +1,5 @@
 """Validation and comparison of peer URLs."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.urls import PEER_URLS_CHARACTERS_MAX, are_equivalent_urls, parse_peer_urls

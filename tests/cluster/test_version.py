@@ -1,7 +1,5 @@
 """Cluster version negotiation and downgrades."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.version import (

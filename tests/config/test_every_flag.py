@@ -1,7 +1,5 @@
 """Every flag, with typical and unusual values, set by command line, environment and config file."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Flags, environment variables and files are parsed into a validated Config or a one-line error."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Validation of the TLS flags, with etcd's messages where etcd has one."""
 
-from __future__ import annotations
-
 from tests.config.support import ConfigErrorCase, parsed
 from twistedetcd.errors import ConfigError
 

@@ -1,7 +1,5 @@
 """Download and unpack Debian packages, without installing them or changing the machine's package lists."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ The programs, images and root file systems of the deployment tests, each built o
 They are cached in build/deploy.  Nothing is installed on the machine, and no image is pulled.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

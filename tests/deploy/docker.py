@@ -1,7 +1,5 @@
 """A test case with a Docker engine, on which the manual's command has built the image."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -1,7 +1,5 @@
 """A test case that sets up the recommended cluster of auto-cluster.md on three hosts with systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """A test case that installs the chart on a Kubernetes node."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

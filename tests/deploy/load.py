@@ -1,7 +1,5 @@
 """A client that keeps putting new keys while a cluster changes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

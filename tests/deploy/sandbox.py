@@ -1,7 +1,5 @@
 """Namespaces and child cgroups in which the real programs run, and a test case whose class shares them."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import platform

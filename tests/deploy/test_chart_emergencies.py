@@ -1,7 +1,5 @@
 """Under a kubelet, a cluster with TLS, a root password and backups survives the manual's emergencies."""
 
-from __future__ import annotations
-
 import json
 
 from tests.deploy.kubernetes import LOGIN, MEMBERS, SECURE, TLS, KubernetesCase

@@ -1,7 +1,5 @@
 """Under a kubelet, a new store needs a login or consent, and an upgrade changes no client's access."""
 
-from __future__ import annotations
-
 import shlex
 
 from tests.deploy.kubernetes import LOGIN, InstallingCase

@@ -1,7 +1,5 @@
 """Under Docker's engine, the image and the Compose file work as deployment.md says."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Under systemd, the command of ``lock`` or ``run`` does not outlive the tool, with any KillMode."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import time

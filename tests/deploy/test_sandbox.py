@@ -1,7 +1,5 @@
 """A sandbox cannot reach or change anything outside, and leaves nothing behind."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Under systemd, the recommended cluster survives the emergencies in which it keeps its quorum."""
 
-from __future__ import annotations
-
 import shlex
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Under systemd, the recommended cluster is recovered and restored as emergencies.md says."""
 
-from __future__ import annotations
-
 import re
 
 from tests.deploy import artifacts

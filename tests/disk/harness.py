@@ -1,7 +1,5 @@
 """A member on a simulated disk, and seeded crash scenarios that check that acknowledged writes survive."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import errno
@@ -136,7 +134,7 @@ class DiskMember(MemberHarness):
         """Stop the member cleanly and close its files. After a power cut the last writes may fail."""
         try:
             self.stop_and_close()
-        except (OSError, MemberError):
+        except OSError, MemberError:
             if cut is None or not cut.has_happened:
                 raise
 

@@ -1,7 +1,5 @@
 """Bootstrapping a cluster, joining one, and ``--force-new-cluster``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

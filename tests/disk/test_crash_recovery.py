@@ -1,7 +1,5 @@
 """Crashes that keep any subset of un-synced sectors and names lose no acknowledged put."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from itertools import count

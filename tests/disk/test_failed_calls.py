@@ -205,7 +205,7 @@ class RunningMemberTests(PowerLossCase):
             message = Message(MessageType.SNAP, snapshot=snapshot, **header)
             try:
                 receive(member, message)
-            except (OSError, MemberError):
+            except OSError, MemberError:
                 if not member.stop_failures:
                     receive(member, message)  # The leader tries again.
             term = snapshot.term

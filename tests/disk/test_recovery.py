@@ -1,7 +1,5 @@
 """Startup when the WAL, the snapshots or the backend are intact, damaged or missing."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import os

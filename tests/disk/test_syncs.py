@@ -1,7 +1,5 @@
 """Every sync is needed: without it, some crash loses an acknowledged write or prevents a start."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -115,7 +113,7 @@ def scenarios() -> Iterator[Callable[[], None]]:
 def fails(scenario: Callable[[], None]) -> bool:
     try:
         scenario()
-    except (AssertionError, MemberError):
+    except AssertionError, MemberError:
         return True
     return False
 

@@ -1,7 +1,5 @@
 """The count of open file descriptors."""
 
-from __future__ import annotations
-
 import errno
 from unittest import skipUnless
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """`LocalFiles` conforms to `IFiles`, and handles the specifics of a real file system."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """The predicates in `paths` agree with those of `os.path`, except that they raise I/O errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

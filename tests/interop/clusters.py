@@ -1,7 +1,5 @@
 """Clusters of member processes, a write load, and checks of their consistency."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Mapping, Sequence

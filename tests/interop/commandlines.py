@@ -6,8 +6,6 @@ Recorded etcdctl commands and their output, which can be replayed with another p
 records the file again, with an etcdctl 3.6 and a new etcd 3.6 member named m1.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

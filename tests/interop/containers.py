@@ -6,8 +6,6 @@ bubblewrap runs each container as PID 1 on a read-only root file system, in a ne
 route to the outside.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

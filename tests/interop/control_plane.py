@@ -1,7 +1,5 @@
 """A Kubernetes control plane on the loopback interface, which stores its data in a member."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from contextlib import suppress

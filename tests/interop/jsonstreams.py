@@ -7,8 +7,6 @@ The member must be new and named m1.  `tests.interop.comparisons.test_jsonstream
 against twistedetcd.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from base64 import b64encode

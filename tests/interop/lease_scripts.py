@@ -5,8 +5,6 @@ A script calls one server through a `Recorder`.  The same scripts run on Go etcd
 records must be equal except for `RULES`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the shell procedures of the manual."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

@@ -5,8 +5,6 @@ Each member advertises a port of the proxy.  The dialing member is identified by
 other end of the connection, so the proxy does not need to parse the traffic, which may be TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping

@@ -5,8 +5,6 @@ There are few keys, so that requests collide.  Numbers are near the boundaries t
 revision, the compact revision, zero and the maximum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ Each allowed difference is a named rule for certain etcd versions.  A rule conve
 one expected of twistedetcd, or leaves it unchanged; after the rules the responses must be equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ The reference is the etcd that ``ETCD`` names, by default the 3.5 that pip insta
 reference differs from 3.6, the test that sees the difference has a named rule for it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

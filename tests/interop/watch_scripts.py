@@ -1,7 +1,5 @@
 """A gRPC watch stream, and an interpreter for scripts of watches and writes."""
 
-from __future__ import annotations
-
 import queue
 import shlex
 import threading

@@ -1,7 +1,5 @@
 """The lessor, with time passed in by the tests."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import extended

@@ -1,7 +1,5 @@
 """The lessor, compared with a dictionary model under random sequences of operations."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck
 from hypothesis import strategies as st
 from hypothesis.stateful import (

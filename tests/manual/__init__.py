@@ -1,7 +1,5 @@
 """The manual below docs/: its programs run, its tables are accurate, and Sphinx builds it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Clients get the errors that docs/guarantees.md lists for each failure."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

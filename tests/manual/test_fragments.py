@@ -1,7 +1,5 @@
 """The code fragments in the manual work as their pages describe."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The generated reference pages are current."""
 
-from __future__ import annotations
-
 import re
 import runpy
 from unittest import skipUnless

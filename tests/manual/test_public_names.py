@@ -53,7 +53,7 @@ def resolve(name):
     """Return the object with a dotted name, or ``None``."""
     try:
         return resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return None
 
 

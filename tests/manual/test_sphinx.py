@@ -1,7 +1,5 @@
 """Sphinx and pydoctor build the manual, as in `make docs`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Applier plugins, which run before the store."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

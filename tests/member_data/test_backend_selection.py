@@ -1,7 +1,5 @@
 """Whichever disk operation fails while a store is replaced, the next start finds all written data."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Creation of a member's raft state, and the checks of its identity."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.backends.memory import MemoryBackend

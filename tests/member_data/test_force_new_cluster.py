@@ -1,7 +1,5 @@
 """The entries that ``--force-new-cluster`` appends to make a member the only one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any

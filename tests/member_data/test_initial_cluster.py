@@ -1,7 +1,5 @@
 """Validating the initial cluster, both to bootstrap a cluster and to join one."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.members import Member

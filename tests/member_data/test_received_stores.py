@@ -1,7 +1,5 @@
 """The store of a received snapshot survives until a start has installed it, and only while it is complete."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from itertools import count

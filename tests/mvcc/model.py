@@ -1,7 +1,5 @@
 """A reference model of the MVCC store, built from plain dictionaries: slow but obviously correct."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crc32c import crc32c

@@ -1,7 +1,5 @@
 """An MVCC store with its write buffer and backend, which tests can flush, crash and restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from random import Random

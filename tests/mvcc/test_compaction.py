@@ -1,7 +1,5 @@
 """Compaction: which records are removed, and how it resumes after a restart."""
 
-from __future__ import annotations
-
 import itertools
 from random import Random
 

@@ -1,7 +1,5 @@
 """The key index, which maps a key and a revision to a record."""
 
-from __future__ import annotations
-
 import sys
 from random import Random
 from types import FrameType

@@ -1,7 +1,5 @@
 """The interval tree finds the ranges that contain a key."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """A revision with very many changes delays only the watches that it affects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any

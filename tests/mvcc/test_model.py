@@ -1,7 +1,5 @@
 """The MVCC store, compared with a dictionary model under random sequences of operations."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections import deque

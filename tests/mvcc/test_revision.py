@@ -1,7 +1,5 @@
 """Revisions and records."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Incremental range scans read one revision, whatever happens between their slices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import Any

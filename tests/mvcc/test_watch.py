@@ -1,7 +1,5 @@
 """Watches receive every event once and in order; lagging watches catch up from the history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -5,8 +5,6 @@ A seeded simulation interleaves writes, compactions and backend commits with wat
 reconnect and are cancelled. The events of each watch are compared with the full history.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator, Iterator, Sequence
 from random import Random

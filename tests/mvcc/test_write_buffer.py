@@ -1,7 +1,5 @@
 """The write buffer, which overlays uncommitted writes on the backend."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 from unittest.mock import Mock

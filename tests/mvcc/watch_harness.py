@@ -1,7 +1,5 @@
 """A store with watches, and a receiver that records their events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -12,8 +12,6 @@ The description is a JSON object with these members, all with fully qualified ty
     services: {name: {methods: {name: {path, request, response, client_streaming, server_streaming}}}}
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Our messages match etcd's exactly, and do not conflict with those of other libraries."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The committed protobuf modules are the output of ``make proto``."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The method table describes each RPC."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pb.facts import TABLE

@@ -1,7 +1,5 @@
 """Base class and fixtures for tests of the peer port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.protocol import Factory, Protocol, connectionDone

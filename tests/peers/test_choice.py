@@ -1,7 +1,5 @@
 """Selection of the peer transport by name, the no-op transport, and the clock-converting wrapper."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Backpressure on a peer connection whose transport can pause and resume within one write."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """A peer is redialed until it accepts a connection."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

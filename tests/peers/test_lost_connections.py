@@ -1,7 +1,5 @@
 """Log messages and statistics for peer connections that are established and lost."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

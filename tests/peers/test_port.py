@@ -1,7 +1,5 @@
 """Connections on the peer port: from members, from other clients, and with invalid input."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from itertools import pairwise

@@ -5,8 +5,6 @@ It needs a Debian on which apt can download, and micromamba.  The kernel, and wi
 of the address space, remains this machine's.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

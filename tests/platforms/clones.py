@@ -1,7 +1,5 @@
 """The README's two commands, in a clean clone of the checkout's last commit."""
 
-from __future__ import annotations
-
 import re
 import socket
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """One cluster, with TLS, of the newest Python, emulated ARM64 and the imitation of macOS."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ A member on a file system other than the checkout's, in a loop device.  This nee
 Run as a program, this module is the load: it takes the directory of the mounted file system.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

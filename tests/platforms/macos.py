@@ -5,8 +5,6 @@ It has the standard library's names of macOS, no ``/proc``, LMDB pages of 16 KiB
 descriptors.  The kernel, the file system, the C library, the wheels and the shell's tools remain Linux's.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from dataclasses import replace

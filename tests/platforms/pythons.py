@@ -1,7 +1,5 @@
 """Each supported version of CPython, from conda-forge."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks platforms one after another, keeps a log of each, and prints a table of the outcomes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex
@@ -147,7 +145,7 @@ def main(platforms: Sequence[Platform], arguments: Sequence[str], logs: Path = B
     print()
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        print("  ".join(map(str.ljust, row, widths)).rstrip())
+        print("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
     if options.tests != ALL_TESTS:
         print(f"This was a partial run: of the tests, only {options.tests} ran.")
     return int(any(outcome != PASSED for _, _, outcome, _ in rows[1:]))

@@ -1,7 +1,5 @@
 """A minimal hand-written HTTP/2 client that can send valid or invalid frames to a server under test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

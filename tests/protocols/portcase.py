@@ -1,7 +1,5 @@
 """Fixtures for connection tests: a client port on a fake clock, with hand-written clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.protocol import Factory, Protocol

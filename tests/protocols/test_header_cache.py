@@ -1,7 +1,5 @@
 """Caching of request header blocks, and its invalidation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hpack

@@ -1,7 +1,5 @@
 """Protocol detection on a client port, and its connection limit."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionDone
 from twisted.logger import formatEvent
 from twisted.python.failure import Failure

@@ -1,7 +1,5 @@
 """An idle connection costs nothing: it is checked only when one of its deadlines arrives."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Direct socket writes that do not wait for the reactor."""
 
-from __future__ import annotations
-
 from errno import EWOULDBLOCK
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """When the process yields the CPU."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase

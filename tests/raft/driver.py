@@ -1,7 +1,5 @@
 """A minimal driver for one Raft member, which processes Readys in order and records their output."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A Raft cluster on a fake network that delivers every message in order, except across a partition."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Mapping, Sequence

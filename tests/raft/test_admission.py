@@ -1,7 +1,5 @@
 """Validation of incoming Raft messages, and storage failures."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Three Raft members with crashes, on a network that drops, duplicates and reorders messages."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

@@ -1,7 +1,5 @@
 """Followers do not acknowledge commit notices, yet a leader gets every response on which it depends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Raft rules that matter only when messages are late, repeated or lost."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, single_leader, storage_with

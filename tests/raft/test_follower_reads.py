@@ -1,7 +1,5 @@
 """A follower's ReadIndex request, or its batch of renewals, counts as its confirmation of the leader."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.network import Network

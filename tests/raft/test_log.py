@@ -1,7 +1,5 @@
 """The Raft log: its unstable tail and its commit rules."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 

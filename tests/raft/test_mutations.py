@@ -6,8 +6,6 @@ test therefore has several seeds, of which one must detect it.  To find new seed
 ``range(1000)`` in its row of `DETECTIONS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

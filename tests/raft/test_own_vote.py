@@ -1,7 +1,5 @@
 """A member leads only once its own vote is durable."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, storage_with

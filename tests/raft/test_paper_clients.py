@@ -1,7 +1,5 @@
 """Leadership transfer, quorum checks, reads and pre-vote (dissertation, 3.10, 6.2, 6.4, 9.6)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member

@@ -1,7 +1,5 @@
 """Terms and elections, as the Raft paper describes them (5.1, 5.2, 5.4.1)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, storage_with

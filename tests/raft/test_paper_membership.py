@@ -1,7 +1,5 @@
 """Changes of membership (raft paper, 6; dissertation, 4), and snapshots (paper, 7)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member

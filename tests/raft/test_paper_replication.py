@@ -1,7 +1,5 @@
 """Log replication, as the Raft paper describes it (5.3, 5.4.2)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.network import Network, entries

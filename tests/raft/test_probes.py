@@ -1,7 +1,5 @@
 """A leader repeats a probe after each heartbeat response, but sends its entries only once."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.test_commit_responses import FOLLOWER, LEADER, LEARNER, LossyNetwork, acknowledgements_of

@@ -1,7 +1,5 @@
 """Linearizable reads: an index to read at, never older than what was acknowledged before."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, single_leader, storage_with

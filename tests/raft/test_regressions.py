@@ -1,7 +1,5 @@
 """Regression tests for bugs that other Raft libraries have had."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 

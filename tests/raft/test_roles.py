@@ -1,7 +1,5 @@
 """The table of Raft message handlers."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE

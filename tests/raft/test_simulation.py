@@ -1,7 +1,5 @@
 """Simulated Raft clusters keep every invariant in `Invariant` under random faults."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections import Counter

@@ -1,7 +1,5 @@
 """Proposing, persisting, committing and applying entries in a cluster with one voter."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """`MemoryStorage`, the in-memory copy of the Raft log."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.errors import (

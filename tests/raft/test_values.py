@@ -1,7 +1,5 @@
 """Raft's pure components: entry sizes, quorums, progress, configuration changes and settings."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 

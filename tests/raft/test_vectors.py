@@ -1,7 +1,5 @@
 """Raft test vectors, both this project's and those of etcd-io/raft if available, and their runner."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """No response is sent before its entry is durable, and the requests of one turn share one WAL save."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A member that cannot serve clients yet logs what it is waiting for."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase

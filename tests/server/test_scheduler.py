@@ -1,7 +1,5 @@
 """Cooperative scheduling of long-running work."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Entries that take many reactor turns to apply, yet appear atomic to clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import formatEvent

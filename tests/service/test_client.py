@@ -1,7 +1,5 @@
 """The in-process client of `EtcdService`."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """`EtcdService` defragments its store."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

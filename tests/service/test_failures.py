@@ -1,7 +1,5 @@
 """`EtcdService` stops a member that has failed, and reports the cause."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import os

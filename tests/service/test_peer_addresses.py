@@ -49,7 +49,7 @@ class PeerAddressTests(ServiceCase):
             try:
                 connection.request("GET", "/members")
                 return connection.getresponse().status == 200
-            except (ConnectionError, ssl.SSLEOFError):
+            except ConnectionError, ssl.SSLEOFError:
                 return False
             finally:
                 connection.close()

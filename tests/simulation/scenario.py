@@ -1,7 +1,5 @@
 """Base class for scripted scenarios in a simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

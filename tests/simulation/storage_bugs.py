@@ -24,7 +24,7 @@ def edit_method(owner, name, old, new):
     assert source.count(old) == 1, f"{owner.__name__}.{name} does not contain {old!r} once"
     edited = textwrap.dedent(source.replace(old, new))
     defined = {}
-    exec(f"from __future__ import annotations\n{edited}", vars(sys.modules[owner.__module__]), defined)
+    exec(edited, vars(sys.modules[owner.__module__]), defined)
     return patch.object(owner, name, defined[name])
 
 

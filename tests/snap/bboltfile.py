@@ -1,7 +1,5 @@
 """Builds database snapshots for tests, and analyses their layout independently of the code under test."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random

@@ -1,7 +1,5 @@
 """Reading foreign, corrupt and malicious bbolt files: they are read correctly or rejected with a reason."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from itertools import islice

@@ -1,7 +1,5 @@
 """Writing database snapshots in bbolt's format, incrementally and from any backend."""
 
-from __future__ import annotations
-
 import os
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Database snapshots are portable between backends."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.trial.unittest import SynchronousTestCase

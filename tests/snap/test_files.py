@@ -1,7 +1,5 @@
 """SnapshotFiles: etcd's file format, atomic saves, and handling of corrupt files."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

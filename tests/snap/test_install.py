@@ -1,7 +1,5 @@
 """Installing a database snapshot: the backend is fully replaced, or marked as partially installed."""
 
-from __future__ import annotations
-
 import os
 from itertools import islice
 

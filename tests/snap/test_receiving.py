@@ -1,7 +1,5 @@
 """A received database snapshot is either complete and durable under its final name, or absent."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

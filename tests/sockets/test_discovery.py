@@ -1,7 +1,5 @@
 """SRV discovery against an in-memory DNS zone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, TimeoutError, fail

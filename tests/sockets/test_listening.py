@@ -1,7 +1,5 @@
 """Which interfaces the host of a listen URL binds."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

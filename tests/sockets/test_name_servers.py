@@ -1,7 +1,5 @@
 """Failover between name servers, on a fake network."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

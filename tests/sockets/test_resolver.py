@@ -1,7 +1,5 @@
 """Hostname resolution, in which a hanging lookup delays no other."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

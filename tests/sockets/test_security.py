@@ -1,7 +1,5 @@
 """TLS options built from flags, peer SAN verification, and self-signed certificates."""
 
-from __future__ import annotations
-
 import errno
 import stat
 from datetime import UTC, datetime, timedelta

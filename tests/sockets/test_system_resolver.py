@@ -1,7 +1,5 @@
 """The default resolver for ``--discovery-srv``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """The name that is verified in the certificate of a server on a Unix socket."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.conventions.unix_sockets import socket_server_name

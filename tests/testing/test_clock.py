@@ -1,7 +1,5 @@
 """Simulated time: the same calls in the same order, whatever a machine's own clock does."""
 
-from __future__ import annotations
-
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.trial.unittest import SynchronousTestCase

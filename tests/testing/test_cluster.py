@@ -1,7 +1,5 @@
 """What `twistedetcd.testing.cluster` gives to the tests of applications."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

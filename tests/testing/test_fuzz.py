@@ -1,7 +1,5 @@
 """A short run of every fuzz target, and the fuzzer's own behaviour."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

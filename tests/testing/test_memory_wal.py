@@ -1,7 +1,5 @@
 """`MemoryWAL`, the WAL test double."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.types import ConfState, Entry, HardState

@@ -1,7 +1,5 @@
 """The simulated network: a transport like any other, and faults on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """SimulatedFiles implements IFiles, and loses no more and no less than a real disk may."""
 
-from __future__ import annotations
-
 import errno
 from itertools import product
 from random import Random

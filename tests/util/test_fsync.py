@@ -1,7 +1,5 @@
 """Each system's strongest sync is used, and no error of a sync is hidden."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

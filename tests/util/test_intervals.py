@@ -1,7 +1,5 @@
 """Sets of keys made of ranges."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

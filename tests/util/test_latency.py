@@ -1,7 +1,5 @@
 """Detection of operations that are too slow for the reactor thread."""
 
-from __future__ import annotations
-
 from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Rate limiting of repeated log messages."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.testing.clock import SimulatedClock

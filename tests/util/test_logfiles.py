@@ -1,7 +1,5 @@
 """Log file rotation."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from contextlib import closing

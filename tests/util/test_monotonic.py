@@ -1,7 +1,5 @@
 """Timers fire when they are due, however the wall clock is changed."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import time

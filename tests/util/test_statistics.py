@@ -1,7 +1,5 @@
 """Histograms of what a member measures."""
 
-from __future__ import annotations
-
 from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The WAL conformance suite, run against SegmentedWAL on a simulated and on a real disk."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.internet.defer import execute

@@ -1,7 +1,5 @@
 """WAL recovery after crashes and corruption: torn records, bad lengths, lost renames, mixed segments."""
 
-from __future__ import annotations
-
 import contextlib
 from itertools import product
 from random import Random

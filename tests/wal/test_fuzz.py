@@ -1,7 +1,5 @@
 """Fuzzing: a corrupted WAL replays as a prefix of its entries, or is rejected with a location."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """SegmentedWAL: saving, segment rotation, snapshots, purging and error handling."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """WAL frame encoding, and the classification of damaged frames, without I/O."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from hypothesis import strategies as st

@@ -1,15 +1,11 @@
 """The result of the asyncio methods that work with both ``await`` and ``async with``."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
-
-ManagerT = TypeVar("ManagerT", bound=AbstractAsyncContextManager[Any, None])
+from typing import Any
 
 
-class EnterableCoroutine(Coroutine[Any, Any, ManagerT]):
+class EnterableCoroutine[ManagerT: AbstractAsyncContextManager[Any, None]](Coroutine[Any, Any, ManagerT]):
     """A coroutine that returns a context manager, which ``async with`` accepts with or without ``await``."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, ManagerT]) -> None:

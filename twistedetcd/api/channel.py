@@ -4,8 +4,6 @@ The in-process channel to an embedded member: the gRPC methods without a network
 Application callbacks run on the member's reactor and must not block.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial

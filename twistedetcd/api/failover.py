@@ -1,7 +1,5 @@
 """Sends the clients of a failed member to other members, while its application keeps the port open."""
 
-from __future__ import annotations
-
 from twistedetcd.api.calls import NULL_RECEIVER, fail_with_etcd_error
 from twistedetcd.errors import NotServingError
 from twistedetcd.protocols.grpc import Method, Receiver

@@ -9,8 +9,6 @@ That holds for gRPC and JSON alike.  A large transaction still pauses a member f
 - While other requests of `PENDING_BYTES_MAX` in total are being prepared, it is checked in a single step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import GeneratorType
 from typing import Any
@@ -18,7 +16,7 @@ from typing import Any
 from twistedetcd.api.calls import respond_from_deferred
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.util.work import ResultT, Work, begin, run_to_completion
+from twistedetcd.util.work import Work, begin, run_to_completion
 
 PENDING_BYTES_MAX = 128 * 1024 * 1024
 """
@@ -37,7 +35,7 @@ class LargeRequests:
         self._member = member
         self._pending_bytes = 0
 
-    def prepare(
+    def prepare[ResultT](
         self, call: ServerCall, size_bytes: int, work: Work[ResultT], serve: Callable[[ResultT], None]
     ) -> None:
         """

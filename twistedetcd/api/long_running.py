@@ -10,8 +10,6 @@ key is delayed.  The second call gets the lock, with the same key.  Then the del
 next candidate gets the lock too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

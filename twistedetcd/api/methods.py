@@ -1,7 +1,5 @@
 """The gRPC method table, including rejections for unsupported methods."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Estimates of the space that a request uses against the quota, matching etcd's."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

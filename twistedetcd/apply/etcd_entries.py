@@ -1,7 +1,5 @@
 """Entries that only Go etcd writes. They keep their bytes in the log and are translated when applied."""
 
-from __future__ import annotations
-
 import json
 import re
 

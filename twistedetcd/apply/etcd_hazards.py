@@ -1,7 +1,5 @@
 """Transactions that Go etcd applies differently from this server, or that crash it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from enum import Enum
 

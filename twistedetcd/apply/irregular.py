@@ -4,8 +4,6 @@ Log entries that a plain protobuf parser would decode differently from their pro
 These entries were acknowledged to a client, so every member must apply them, with the same result.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message

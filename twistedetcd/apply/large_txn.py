@@ -1,7 +1,5 @@
 """Lets each applier examine a large transaction in slices before it passes the transaction on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.apply import request as kinds

@@ -1,7 +1,5 @@
 """Map each kind of request to the permissions that it requires."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The applier that charges writes against the backend quota."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Execution of range requests, including limits, filters, sorting and counting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import merge
 from itertools import islice

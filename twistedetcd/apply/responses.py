@@ -4,8 +4,6 @@ Build protobuf responses from already encoded records, without parsing them.
 A response is the concatenation of its encoded fields. Field numbers come from etcdserverpb's rpc.proto.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.util.varint import varint

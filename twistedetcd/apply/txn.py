@@ -5,8 +5,6 @@ All compares, including nested ones, see the state before the transaction. The c
 before the first write, so a transaction is atomic.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Apply user, role and authentication requests to the auth store."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping

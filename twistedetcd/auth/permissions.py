@@ -5,8 +5,6 @@ A role's permissions that have the same start key keep their order.  etcd may re
 than 12 permissions, so a later grant can differ there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The in-memory table of simple auth tokens (``--auth-token simple``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 

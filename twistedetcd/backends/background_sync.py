@@ -1,7 +1,5 @@
 """Syncs a file in a thread while its writer continues, which halves the time to fill a new store."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor

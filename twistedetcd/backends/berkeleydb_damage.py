@@ -5,8 +5,6 @@ Berkeley DB takes a zeroed page for one that was never written, so it passes the
 loops forever, or misses records.  It also reports damage, a full disk and I/O errors alike, as a panic.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil
@@ -111,7 +109,7 @@ def _has_wrong_checksum(path: str) -> bool:
             size, at = (_META_BYTES, _META_CHECKSUM_OFFSET) if is_meta else (PAGE_BYTES, _CHECKSUM_OFFSET)
             [stored] = _CHECKSUM.unpack_from(page, at)
             covered = page[:at] + bytes(_CHECKSUM.size) + page[at + _CHECKSUM.size : size]  # itself as zeros
-            if sum(map(mul, reversed(covered), weights)) % (1 << 32) != stored:
+            if sum(map(mul, reversed(covered), weights, strict=False)) % (1 << 32) != stored:
                 return True
     return False
 

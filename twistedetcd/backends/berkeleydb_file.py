@@ -14,8 +14,6 @@ The file holds three B-trees:
 A file in the legacy layout has one unnamed B-tree with whole values, and keeps that layout.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from enum import IntEnum
 from itertools import chain, islice

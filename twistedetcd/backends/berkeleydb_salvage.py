@@ -4,8 +4,6 @@ Reads the records of a damaged Berkeley DB file without Berkeley DB, which gives
 The transaction log is not replayed, and page checksums are ignored.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

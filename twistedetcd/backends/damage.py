@@ -1,7 +1,5 @@
 """The error by which a backend reports that its files are damaged."""
 
-from __future__ import annotations
-
 from twistedetcd.errors import StoreDamagedError
 
 

@@ -1,7 +1,5 @@
 """Chooses the size of LMDB's memory map, which limits the store, from the available address space."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

@@ -5,8 +5,6 @@ LMDB trusts its file: a cursor that steps onto a zeroed page aborts the process.
 64-bit little-endian machine is understood; any other file is left to LMDB.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from array import array

@@ -9,8 +9,6 @@ All of this is advice: a page that is damaged, unreadable or in another format i
 LMDB to report.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from bisect import bisect_left, bisect_right
@@ -22,7 +20,7 @@ from math import inf
 from operator import itemgetter
 from resource import RUSAGE_SELF, getrusage
 from time import monotonic
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 COLD_SECONDS: Final = 1.0
 """How long prefetching continues after the last disk read."""
@@ -46,7 +44,7 @@ BRANCH_PAGE: Final = 0x01
 LEAF_PAGE: Final = 0x02
 OVERFLOW_NODE: Final = 0x01
 
-_Extent: TypeAlias = tuple[bytes, bytes, int, int]
+type _Extent = tuple[bytes, bytes, int, int]
 """The bounds of the keys under some consecutive pages, the first page, and the number of pages."""
 _pages_of = itemgetter(2, 3)
 
@@ -159,7 +157,7 @@ class Prefetcher:
                 page = _Page(parent, data)
                 nodes = wanted.select_nodes(page)
                 children = page.children(nodes) if flags == BRANCH_PAGE else page.values(nodes)
-            except (OSError, OverflowError, IndexError, struct.error):
+            except OSError, OverflowError, IndexError, struct.error:
                 continue  # LMDB reports the damage if the reader gets there.
             if children:
                 useless_pages = 0

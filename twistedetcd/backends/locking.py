@@ -1,7 +1,5 @@
 """Locks that backends use between processes and between threads."""
 
-from __future__ import annotations
-
 from threading import Lock
 
 from twistedetcd.files.locks import lock_database as locked

@@ -1,7 +1,5 @@
 """An in-memory backend for tests, simulations and embedded members that need no persistence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from threading import Lock

@@ -5,23 +5,18 @@ The reactor thread releases the GIL for every system call, several times per req
 thread keep it for 5 ms each time, so the writer pauses much sooner of its own accord.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from threading import active_count
 from time import perf_counter, sleep
-from typing import TypeVar
 
 ITEMS_PER_PART = 250
 """Processing this many small records takes about `WORK_SECONDS_MIN`."""
 WORK_SECONDS_MIN = 0.0001
 _PAUSE_SECONDS = 0.00002  # releasing the GIL is not enough: the waiting thread needs time to wake up
 
-ItemT = TypeVar("ItemT")
 
-
-def paced_parts(items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
+def paced_parts[ItemT](items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
     """
     Yield ``items`` in short lists, and pause between them for other threads, if any, to take the GIL.
 

@@ -1,7 +1,5 @@
 """Lets a caller that will look up many keys have a backend read them from disk in parallel."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zope.interface import Interface

@@ -1,7 +1,5 @@
 """A backend proxy whose target can be swapped while in use, by defragmentation or for a snapshot."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import NoReturn

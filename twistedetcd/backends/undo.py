@@ -1,7 +1,5 @@
 """Snapshot isolation for a backend that updates its records in place."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

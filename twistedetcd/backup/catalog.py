@@ -6,8 +6,6 @@ through it, and a replay never leaves that path or crosses a missing segment.  A
 abandoned upload that completed late, which is ignored, or another writer's, which is a timeline of its own.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

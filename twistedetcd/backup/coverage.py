@@ -1,7 +1,5 @@
 """Works out which revisions and times a timeline can restore.  It reads few files besides the listing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import cached_property

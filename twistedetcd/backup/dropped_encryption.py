@@ -4,8 +4,6 @@ Finds the key of a cluster's backup, so that a member without a key begins no pl
 The evidence is in the target, because a restore through a snapshot file leaves none in the data directory.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The resources that backups use: real in `twistedetcd.service`, simulated in `twistedetcd.testing`."""
 
-from __future__ import annotations
-
 import operator
 import os
 import secrets

@@ -7,8 +7,6 @@ other still count as different.  Without a record, only a request that two timel
 shows that they share a history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import NamedTuple

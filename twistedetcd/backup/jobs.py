@@ -1,7 +1,5 @@
 """Background work that is repeated until it succeeds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from math import inf
 from typing import Any

@@ -4,8 +4,6 @@ The periodic listings of a running member.  All of this blocks.
 The arguments and results are small and picklable, so that a child process can do the work.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Decides whether ``backup prune`` may delete a timeline.  It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

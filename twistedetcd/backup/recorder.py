@@ -1,7 +1,5 @@
 """Collects a member's committed entries into segments, in a bounded buffer."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The records in a backup target that say where each history began, and whose it is.  All of this blocks."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Asks ``restore_decision``, while the cluster is healthy, what its total loss would do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial

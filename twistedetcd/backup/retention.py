@@ -6,8 +6,6 @@ add snapshots between those.  These extra ones are limited separately, so that t
 window nor fill the target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A backup target in an S3 bucket.  It believes only what the store has clearly said."""
 
-from __future__ import annotations
-
 import errno
 import secrets
 import ssl

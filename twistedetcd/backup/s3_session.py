@@ -5,8 +5,6 @@ boto3 reads a key only once for each session.  But a session and its client take
 a full garbage collection frees, so a target that refuses every request must not cost a new one each time.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from threading import Lock

@@ -1,7 +1,5 @@
 """Finds the seeds that run, but whose uploads do not arrive in this member's target."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

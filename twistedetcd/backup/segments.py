@@ -1,11 +1,9 @@
 """The encoding of archived log entries.  It is columnar, so that most per-entry work runs in C."""
 
-from __future__ import annotations
-
 import json
 import struct
-import sys
 from collections.abc import Sequence
+from compression import zstd
 from hashlib import sha256
 from itertools import accumulate, count, pairwise, starmap
 from typing import NamedTuple
@@ -16,11 +14,6 @@ from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.revisions.revision_times import RevisionSample
 from twistedetcd.util.checksum import crc32c
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 MAGIC = b"twistedetcd-archive "
 FORMAT_VERSION = b"2"

@@ -1,7 +1,5 @@
 """The file in the data directory that ties a member's log to its timeline."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import NamedTuple
@@ -61,5 +59,5 @@ class TimelineState(NamedTuple):
                 history_id=fields.get("history", ""),
             )
             return state if _match_timeline_id(state.timeline_id) else None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return None

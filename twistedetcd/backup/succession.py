@@ -10,8 +10,6 @@ A manual restore and a recovery record no counts, so times are compared instead.
 stops at most `OVERLAP_MS_MIN` after B began, and has continued if it stops over `OVERLAP_MS_MAX` after.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 

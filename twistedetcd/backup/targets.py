@@ -1,7 +1,5 @@
 """Storage for backup files: a directory or an S3 bucket."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil
@@ -210,7 +208,7 @@ class DirectoryTarget:
     def _require_root_directory(self) -> None:
         try:
             os.stat(self._root_directory)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             reason = "the backup directory does not exist; mount its volume, or create it"
             raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory)) from None
 

@@ -10,8 +10,6 @@ that was down, cut off or lagging.  So it keeps making linearizable reads:
 3. Consecutive reads extend these periods into a `TimeSpan`.  Outside the spans, times are unknown.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import ceil
@@ -210,6 +208,6 @@ def state_change_kind(entry: Entry) -> str:
         return ""
     try:
         kind = kinds.decode(entry.data).kind
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return "unknown"  # The apply loop reports it.
     return "" if kind in _KINDS_WITHOUT_RESTORED_STATE else kind

@@ -6,13 +6,10 @@ a process that ends right after the failure would leave its key in the queue unt
 caller therefore waits briefly for the revocation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TypeVar
 
 from twisted.internet import defer
 
@@ -23,12 +20,11 @@ from twistedetcd.client.queue import LeaseObserver
 from twistedetcd.client.timed_wait import OVERTIME_SECONDS_MAX, seconds_until_timeout
 from twistedetcd.errors import EtcdError
 
-ResultT = TypeVar("ResultT")
 WAKE_UP_SECONDS = 0.1
 """The part of `OVERTIME_SECONDS_MAX` that is left for passing the error to the caller's thread."""
 
 
-class AcquisitionJob(ReactorJob[ResultT]):
+class AcquisitionJob[ResultT](ReactorJob[ResultT]):
     """
     A job that fails, or returns ``None``, only after it has given its withdrawal up to a second.
 
@@ -69,7 +65,7 @@ class _Attempt:
     def _on_lease(self, lease: Lease) -> None:
         self._lease = lease
 
-    async def run(self, acquire: Callable[[LeaseObserver], Awaitable[ResultT]]) -> ResultT:
+    async def run[ResultT](self, acquire: Callable[[LeaseObserver], Awaitable[ResultT]]) -> ResultT:
         if self._timeout is not None:
             seconds = seconds_until_timeout(self._timeout) + OVERTIME_SECONDS_MAX - WAKE_UP_SECONDS
             self._deadline = self._clock.seconds() + seconds

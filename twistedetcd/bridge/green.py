@@ -1,7 +1,5 @@
 """Detects processes in which gevent or eventlet has replaced threads with greenlets."""
 
-from __future__ import annotations
-
 import sys
 
 NEEDS_REAL_THREADS_MESSAGE = (

@@ -1,7 +1,5 @@
 """Passes the log events of the background threads to Python's `logging`, under the name ``twistedetcd``."""
 
-from __future__ import annotations
-
 import logging
 from threading import current_thread
 from typing import Any

@@ -1,7 +1,5 @@
 """The reactors that run a client in a background thread or greenlet."""
 
-from __future__ import annotations
-
 import io
 import os
 import select

@@ -1,21 +1,17 @@
 """Runs a client in a background thread, and recreates it after a fork."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from threading import RLock
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from twistedetcd.bridge.thread import ReactorThread
 from twistedetcd.client.channel import connect
 from twistedetcd.client.client import ConnectOptions, EtcdClient
 from twistedetcd.client.waiting import refuse_pickling
 
-ValueT = TypeVar("ValueT")
 
-
-class PerProcessValue(Generic[ValueT]):
+class PerProcessValue[ValueT]:
     """
     A value that is created now, and again on first use in each forked child or after `reset`.
 

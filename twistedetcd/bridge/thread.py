@@ -1,7 +1,5 @@
 """A private reactor in a daemon thread, and the jobs that other threads run on it."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading  # not its names, which gevent and eventlet may replace later
@@ -10,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -29,7 +27,6 @@ from twistedetcd.errors import (
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 
-ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
 CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
@@ -137,7 +134,7 @@ class ReactorThread:
             except Exception:
                 self._log.failure("unexpected error in the etcd client's thread")
 
-    def add_to_callback_batch(
+    def add_to_callback_batch[ResultT](
         self, deliver: Callable[[Any, list[ResultT]], None], target: object, item: ResultT
     ) -> None:
         """Add ``item`` to a batch; ``deliver(target, items)`` is called once per reactor iteration."""
@@ -183,7 +180,7 @@ class ReactorThread:
             self.finished.set_exception(self._cleanup_failure.value)
 
 
-class ReactorJob(Generic[ResultT]):
+class ReactorJob[ResultT]:
     """
     A call that another thread makes on a `ReactorThread`.
 

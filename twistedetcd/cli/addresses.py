@@ -1,7 +1,5 @@
 """The spellings of a network address that Go programs accept on the command line."""
 
-from __future__ import annotations
-
 import re
 
 

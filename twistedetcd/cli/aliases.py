@@ -4,8 +4,6 @@
 The aliases are symbolic links, so they are easy to identify and remain valid after an upgrade.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 

@@ -8,8 +8,6 @@ A process cannot tell whether a signal was sent to it alone, or to its whole gro
 - With a terminal, the command stays in our group, because only the foreground group may read the terminal.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

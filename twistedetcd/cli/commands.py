@@ -1,7 +1,5 @@
 """Command definitions and lookup, shared by ``twistedetcdctl`` and ``twistedetcdutl``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The ``version``, ``help`` and ``completion`` commands of ``twistedetcdctl`` and ``twistedetcdutl``."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

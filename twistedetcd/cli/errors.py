@@ -1,7 +1,5 @@
 """The exit statuses of ``etcdctl`` and ``etcdutl``, and the exception that carries one."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Flag parsing with the syntax and error messages of Go's ``pflag``, which etcd's 
 boolean flag takes a value only after ``=``.  Everything after ``--`` is positional.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Parsing of flags that name a point in a store's history."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@ Parsing of integers, booleans and durations, compatible with Go's ``strconv`` an
 The error messages match Go's exactly, because etcd's tools print them.
 """
 
-from __future__ import annotations
-
 from twistedetcd.conventions.numbers import (
     NANOSECONDS_BY_UNIT,
     DurationError,

@@ -1,12 +1,9 @@
 """A terminal progress bar for long-running commands."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
-from typing import TypeAlias
 
-ProgressCallback: TypeAlias = Callable[[float], None]
+type ProgressCallback = Callable[[float], None]
 """A callback that receives the completed fraction, from 0 to 1.  Report 1 only once, at the end."""
 UNFINISHED_FRACTION_MAX = 0.99
 """The highest fraction to report while work is still in progress."""

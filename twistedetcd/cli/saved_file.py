@@ -1,7 +1,5 @@
 """The last step of each command that writes a file to a directory of the user's choice."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

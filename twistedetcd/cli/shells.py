@@ -1,7 +1,5 @@
 """Generation of tab completion scripts for bash, fish and zsh."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Usage screens: a short one after a usage error, and a full one for ``--help``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.cli.commands import (

@@ -1,7 +1,5 @@
 """The client's methods for membership, maintenance, users and roles."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

@@ -1,9 +1,7 @@
 """The creation of an expiring key, whose lease shows which of several competing calls has created it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -16,8 +14,6 @@ from twistedetcd.util.waiters import OneShotSignal
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
-
-ResultT = TypeVar("ResultT")
 
 
 class Revocations:
@@ -32,7 +28,7 @@ class Revocations:
         ended = OneShotSignal()
         self._key_by_ended_signal[ended] = key
 
-        def on_end(result: ResultT) -> ResultT:
+        def on_end[ResultT](result: ResultT) -> ResultT:
             del self._key_by_ended_signal[ended]
             ended.fire()
             return result

@@ -1,7 +1,5 @@
 """Leader election: one of the candidates for a name becomes leader and publishes a value."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Building gRPC request headers and interpreting response headers (see gRPC's PROTOCOL-HTTP2.md)."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote
 
 from twistedetcd.conventions.version import ETCD_VERSION

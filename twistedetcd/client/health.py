@@ -21,8 +21,6 @@ If the connection is dead, the next renewal takes the spare in time.  If it has 
 watches survive, and the spare is closed once it has no calls.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from math import inf
 

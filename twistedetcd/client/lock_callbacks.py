@@ -5,29 +5,25 @@ Such callbacks all share one context, so `twistedetcd.client.ownership` takes th
 Deferred of each attempt therefore wraps its callbacks, and ``release()`` looks for that wrapper on the stack.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twistedetcd.client.queue import Holder
-from twistedetcd.client.waiting import EnterableDeferred, ManagerT
+from twistedetcd.client.waiting import EnterableDeferred
 
 if TYPE_CHECKING:
     from twistedetcd.client.lock import HeldLock
-
-ResultT = TypeVar("ResultT")
-AttemptDeferredT = TypeVar("AttemptDeferredT", bound="AttemptDeferred[Any]")
 
 
 @dataclass(eq=False)
@@ -76,7 +72,7 @@ def _run_callback(chain: _Chain, callback: Callable[..., Any], /, *arguments: An
     return callback(*arguments, **keywords)
 
 
-class AttemptDeferred(Deferred[ResultT]):
+class AttemptDeferred[ResultT](Deferred[ResultT]):
     """The application's Deferred for an attempt, whose callbacks the lock can recognize."""
 
     _chain: _Chain
@@ -102,7 +98,9 @@ class AttemptDeferred(Deferred[ResultT]):
             return super().addBoth(self._wrap(callback), *arguments, **keywords)
 
 
-class EnterableAttemptDeferred(AttemptDeferred[ManagerT], EnterableDeferred[ManagerT]):
+class EnterableAttemptDeferred[ManagerT: AbstractAsyncContextManager[Any, None]](
+    AttemptDeferred[ManagerT], EnterableDeferred[ManagerT]
+):
     """An `AttemptDeferred` that ``async with`` accepts."""
 
 
@@ -114,7 +112,9 @@ class LockCallbacks:
         self._logical_time = count(1)
         self._latest_holder: _Chain | None = None
 
-    def track(self, acquiring: Deferred[Any], kind: type[AttemptDeferredT]) -> AttemptDeferredT:
+    def track[AttemptDeferredT: AttemptDeferred[Any]](
+        self, acquiring: Deferred[Any], kind: type[AttemptDeferredT]
+    ) -> AttemptDeferredT:
         """Return the application's Deferred for an attempt, as an instance of ``kind``."""
         running, previous = self._running_chain(), self._latest_holder
         outcome = kind(acquiring)

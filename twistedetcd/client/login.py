@@ -1,7 +1,5 @@
 """Password authentication and token caching for the network channel."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The events that a loop over a mirror has yet to receive."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import filterfalse, islice

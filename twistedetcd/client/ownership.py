@@ -6,8 +6,6 @@ block when the next one enters.  A block is identified by the frame that runs it
 another thread or context.  The caller of ``release()`` is identified by its context.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from contextvars import ContextVar, Token
@@ -15,7 +13,7 @@ from dataclasses import dataclass
 from threading import RLock
 from traceback import walk_stack
 from types import FrameType
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from twistedetcd.util.logger import Logger
@@ -28,7 +26,6 @@ AMBIGUOUS_OWNER_MESSAGE = (
     "block is still open; nothing was released: use run(), or the HeldLock that acquire() returns"
 )
 _log = Logger()
-SlotT = TypeVar("SlotT")
 _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
@@ -72,7 +69,7 @@ def _was_made_in_this_context(attempt: AcquireAttempt) -> bool:
     """Return whether an attempt is not inherited.  This uses up its token, so the caller must replace it."""
     try:
         _context_probe.reset(attempt.token)
-    except (ValueError, RuntimeError):  # the token belongs to another context, which may have used it
+    except ValueError, RuntimeError:  # the token belongs to another context, which may have used it
         return False
     return True
 
@@ -227,7 +224,7 @@ class LockOwnership:
         self._acquisitions = [entry for entry in self._acquisitions if entry[1] is not block.held]
 
 
-class SemaphoreBlocks(Generic[SlotT]):
+class SemaphoreBlocks[SlotT]:
     """The open blocks of one semaphore.  Unlike a lock's, any number of them hold a valid slot at once."""
 
     def __init__(self, name: str | bytes) -> None:

@@ -9,8 +9,6 @@ etcd's Go client differs in three ways: it retries lease revocations like reads,
 rejected with "no leader", and it does not retry after "too many requests".
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The client's use of TLS.  It is imported only for a secure connection, because OpenSSL loads slowly."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from OpenSSL import SSL

@@ -1,7 +1,5 @@
 """The renewal of an expiring key, whose lease no client keeps alive."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH

@@ -8,8 +8,6 @@ Builders for the conditions and operations of a transaction::
     )
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import ceil, isfinite
 from typing import Any, Literal, NoReturn

@@ -1,13 +1,11 @@
 """Helpers for waiting on the reactor: Deferreds, finalizers and the thread check."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from threading import get_ident
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, DeferredList, FirstError
 from twisted.python import threadable
@@ -15,13 +13,11 @@ from twisted.python import threadable
 from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
 from twistedetcd.failures import stopped_error
 
-ResultT = TypeVar("ResultT")
-ManagerT = TypeVar("ManagerT", bound=AbstractAsyncContextManager[Any, None])
 current_thread_id = get_ident
 """The source of a reactor's ``thread_id``.  gevent replaces `threading.get_ident`, so it is bound once."""
 
 
-class EnterableDeferred(Deferred[ManagerT]):
+class EnterableDeferred[ManagerT: AbstractAsyncContextManager[Any, None]](Deferred[ManagerT]):
     """A Deferred of a context manager, which ``async with`` accepts with or without ``await``."""
 
     def __init__(self, source: Deferred[ManagerT]) -> None:
@@ -62,7 +58,7 @@ def closed_channel_error(channel: object) -> StoppedError:
     return ClientClosedError() if failure is None else stopped_error(failure)
 
 
-def keep_alive_until_fired(owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:
+def keep_alive_until_fired[ResultT](owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:
     """Keep ``owner`` from being garbage-collected until ``waiting`` fires."""
     return waiting.addBoth(lambda result, _: result, owner)
 

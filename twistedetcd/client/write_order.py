@@ -12,8 +12,6 @@ A write that its caller has abandoned can still arrive, and undo a later write. 
 until the server sends something.  The next write closes an idle suspended connection instead of waiting.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The cluster's active alarms, stored in the backend (etcd's v3alarm package)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from google.protobuf.message import DecodeError

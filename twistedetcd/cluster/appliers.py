@@ -1,7 +1,5 @@
 """The applier plugins that all members run, as the log and the store record them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 REWRITES_MARKER = "requires-twistedetcd-0.6"

@@ -13,8 +13,6 @@ dump, which holds no v3 keys.  The tree:
 The format matches files written by etcd 3.5, without the event history, which is not needed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The member record, and the computation of member and cluster IDs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Sequence

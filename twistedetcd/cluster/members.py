@@ -1,7 +1,5 @@
 """Membership and cluster-wide settings, stored in the backend (etcd's membership package)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import cast

@@ -9,8 +9,6 @@ rejected up front if too few members have started or are connected.  The rules f
 `PEER_CONNECTED_SECONDS_MIN`.  Both sets include the local member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 
 from twistedetcd.cluster.member import Member

@@ -5,8 +5,6 @@ A change's outcome depends only on the current members and the IDs of removed on
 the same membership and apply the same log stay identical.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Validation and comparison of peer URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache

@@ -4,8 +4,6 @@ Rules for the cluster version: the lowest etcd version among the members, which 
 Pre-release and build suffixes are accepted and ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

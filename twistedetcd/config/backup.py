@@ -1,7 +1,5 @@
 """The syntax of backup locations, and of the point for ``--restore-if-empty``."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import datetime

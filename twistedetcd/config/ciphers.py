@@ -4,8 +4,6 @@ A mapping from the Go cipher suite names that etcd accepts to OpenSSL names.
 Suites that OpenSSL disables by default, such as RC4 and 3DES, are deliberately absent.
 """
 
-from __future__ import annotations
-
 from types import MappingProxyType
 
 _OPENSSL_PREFIX_BY_KEY_EXCHANGE = {"ECDHE_ECDSA": "ECDHE-ECDSA-", "ECDHE_RSA": "ECDHE-RSA-", "RSA": ""}

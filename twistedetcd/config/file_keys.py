@@ -1,7 +1,5 @@
 """The keys of the configuration file, which ``file`` reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import IO, Any

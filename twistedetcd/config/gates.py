@@ -1,7 +1,5 @@
 """etcd's feature gates, and their effect in twistedetcd."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple

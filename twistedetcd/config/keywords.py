@@ -1,7 +1,5 @@
 """Conversion of keyword options to command-line arguments, so that one parser validates both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from os import PathLike, fsdecode

@@ -4,18 +4,15 @@ The value types of server flags, and their parsers.
 The command line, environment variables and the configuration file all use these, so they accept one syntax.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from fractions import Fraction
-from typing import TypeAlias
 from urllib.parse import SplitResult, urlsplit
 
 from twistedetcd.conventions.numbers import parse_duration_nanoseconds, parse_integer
 
-FlagValue: TypeAlias = str | int | bool | tuple[str, ...]
+type FlagValue = str | int | bool | tuple[str, ...]
 """A parsed flag value.  Durations are integer nanoseconds."""
 
 INT64_MAX = 2**63 - 1

@@ -1,7 +1,5 @@
 """The flags as Python keyword arguments.  Generated from the flag table by ``make flags``; do not edit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from os import PathLike

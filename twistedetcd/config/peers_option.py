@@ -1,7 +1,5 @@
 """The ``address`` and ``peers`` options, which stand for the flags of a self-managing cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from urllib.parse import SplitResult, urlsplit

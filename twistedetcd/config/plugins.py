@@ -4,8 +4,6 @@ Lookup of plugins selected on the command line as ``NAME`` or ``NAME:OPTION=VALU
 Plugins are discovered through Twisted's plugin system; there is no hard-coded list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Parsing of ``--auto-compaction-retention``, whose unit depends on ``--auto-compaction-mode``."""
 
-from __future__ import annotations
-
 from twistedetcd.config.kinds import parse_duration
 from twistedetcd.errors import ConfigError
 

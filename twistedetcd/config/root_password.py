@@ -1,7 +1,5 @@
 """Reads and checks the password of ``--root-password-file``, and that the peer port does not bypass it."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Flag values with their source, and suggestions for mistyped flag names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

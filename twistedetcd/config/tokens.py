@@ -1,7 +1,5 @@
 """Parsing of ``--auth-token``: the token type and the JWT signing options."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from twistedetcd.config.kinds import parse_duration

@@ -1,7 +1,5 @@
 """What a self-managing member knows about the membership, beyond the replicated member list."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Go's syntax for integers and durations, shared by the server's flags and the command-line tools."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 

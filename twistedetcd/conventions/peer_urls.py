@@ -1,7 +1,5 @@
 """The peer URLs that etcd can parse. An etcd member panics at any other, and again at every restart."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv6Address
 

@@ -1,7 +1,5 @@
 """The name that a server on a Unix socket must have in its certificate."""
 
-from __future__ import annotations
-
 
 def socket_server_name(path: str) -> str:
     """Return the socket's file name without a port, as etcd does: ``m1`` for ``m1:2380`` and ``/run/m1``."""

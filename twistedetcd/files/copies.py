@@ -1,7 +1,5 @@
 """Temporary copies of write-protected files, for a plugin that must write in order to read."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The record that a member's data must not be used again, and is to be set aside."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

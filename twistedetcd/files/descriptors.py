@@ -1,7 +1,5 @@
 """The process's file descriptor usage."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

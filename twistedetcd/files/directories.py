@@ -1,7 +1,5 @@
 """Directory changes that are durable when the call returns.  All functions block."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from itertools import chain, count

@@ -8,8 +8,6 @@ etcd and the releases up to 0.15.0 know only the locks on stores and WALs, so th
 protect the commands that only read.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from contextlib import suppress

@@ -5,8 +5,6 @@ A member that has lost its WAL has forgotten its votes.  Its member ID follows f
 loss, but its directory's random identity does not, which lets its peers tell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A bounded file of fixed-size records for data that is useful but may be lost: it is never synced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Locks on paths of the local file system that exclude other processes.  None of them waits."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Looks up names in a directory that may be moved, or whose path may come to lead elsewhere."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 
@@ -39,7 +37,7 @@ class OpenDirectory:
             return bool(self._files.exists(os.path.join(self.path, relative_path)))
         try:
             os.stat(relative_path, dir_fd=self._descriptor)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         return True
 

@@ -6,8 +6,6 @@ Python 3.14.  A caller that takes an I/O error for "absent" would then create a 
 lost file as damage.  These functions return false only if the path leads nowhere, or if permission is denied.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat
@@ -47,7 +45,7 @@ def is_same_file(path: str, status: os.stat_result) -> bool:
     """Return whether a path leads to the file or directory with this status.  Raises if access is denied."""
     try:
         return os.path.samestat(os.stat(path), status)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 

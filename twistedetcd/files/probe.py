@@ -1,7 +1,5 @@
 """Measures how long a disk takes to make a write durable."""
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Callable
 from statistics import median

@@ -1,7 +1,5 @@
 """Removal of large files without stalling the WAL's fsyncs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

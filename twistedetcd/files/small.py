@@ -1,7 +1,5 @@
 """Atomically replacing files, and reading those that fit in memory."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The names in ``member/snap``, and the atomic steps from which a change of store is built."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -11,8 +11,6 @@ records the step:
 After a crash in steps 2 or 3, the next process that looks for the WAL continues.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
@@ -58,7 +56,7 @@ def remove_wal_file(files: IFiles, path: str) -> None:
     """Remove a file or a subdirectory of a WAL."""
     try:
         files.remove(path)
-    except (IsADirectoryError, PermissionError):  # macOS raises the second for a directory
+    except IsADirectoryError, PermissionError:  # macOS raises the second for a directory
         files.remove_directory(path)
 
 
@@ -78,7 +76,7 @@ def holding_creation_lock(files: IFiles, directory: str, has_wal: Callable[[], b
     with ExitStack() as stack:
         try:
             stack.enter_context(closing(files.open(path))).lock()
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             raise MemberError(taken) from None  # A start would take that cause for a reason to wait.
         is_taken = has_wal()
         if not is_taken:

@@ -9,8 +9,6 @@ become wrong:
   through another plugin.  etcd ignores such a file, without a warning.
 """
 
-from __future__ import annotations
-
 import os
 
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles

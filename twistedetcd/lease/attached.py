@@ -1,7 +1,5 @@
 """The two-way index between leases and their attached keys."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from twistedetcd.util.trees import OOTreeSet

@@ -1,7 +1,5 @@
 """A priority queue of lease deadlines, kept in a B-tree so that any entry can be removed cheaply."""
 
-from __future__ import annotations
-
 from itertools import islice
 from struct import Struct
 

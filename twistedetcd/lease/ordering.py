@@ -1,7 +1,5 @@
 """Incremental sorting of leases by expiry time, and rate limiting of their expiry."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import merge

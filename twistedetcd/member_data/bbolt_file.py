@@ -1,7 +1,5 @@
 """Recognizes and opens a file in etcd's bbolt format: a snapshot, or etcd's own database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 

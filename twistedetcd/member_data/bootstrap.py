@@ -1,7 +1,5 @@
 """Creation of a member's raft state machine, and checks that its WAL and backend match."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Container, Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ The member appends the removal of all other members to its WAL and marks it comm
 still follows from the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.cluster.member import Member

@@ -1,7 +1,5 @@
 """Keeps a member from starting an empty store silently, when its data is in a directory close by."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

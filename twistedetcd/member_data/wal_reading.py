@@ -5,8 +5,6 @@ A plugin that provides `IReadOnlyWALFactory` takes no lock and changes no file. 
 at a start, so its member must be stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -60,7 +58,7 @@ def read_from_first_usable_snapshot(
     for snapshot in [*before[-1:], *snapshots[:-1]]:
         try:
             return read_unbroken(*snapshot)
-        except (WALCorruptError, WALSnapshotError):
+        except WALCorruptError, WALSnapshotError:
             continue  # older entries may have been purged; only the newest snapshot must be readable
     return read_unbroken(*snapshots[-1])
 

@@ -1,7 +1,5 @@
 """Reads past events for a cohort of lagging watches, in whole revisions and bounded slices of work."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import islice
 from typing import Final

@@ -6,8 +6,6 @@ work grow with the square of the candidates, so the order of a long queue is cac
 from the index's log of creations and deletions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 
 CACHED_RANGE_KEYS_MIN = 32

@@ -1,7 +1,5 @@
 """Tracks the largest deletion in the history, which the space policy leaves for ``undo``."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

@@ -1,7 +1,5 @@
 """Rebuilds the key index from the backend's records, at a start or after a snapshot."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Read-only queries for operators: the key tree, recent changes and space usage, in slices of work."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush

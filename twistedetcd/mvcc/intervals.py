@@ -4,19 +4,14 @@ An interval tree for finding the ranges that contain a key.
 It is an AVL tree ordered by range start.  Each node stores its subtree's maximum end, to prune searches.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from typing import Generic, TypeVar
-
-ValueT = TypeVar("ValueT")
 
 KeyRange = tuple[bytes, bytes]
 """A half-open key range; an empty end is unbounded."""
 
 
-class _IntervalNode(Generic[ValueT]):
+class _IntervalNode[ValueT]:
     __slots__ = ("height", "left", "max_end", "range", "right", "value")
 
     def __init__(self, range: KeyRange, value: ValueT) -> None:
@@ -29,7 +24,7 @@ class _IntervalNode(Generic[ValueT]):
         """The maximum range end in this subtree; empty if any range is unbounded."""
 
 
-class IntervalTree(Generic[ValueT]):
+class IntervalTree[ValueT]:
     """A map from ranges to values."""
 
     def __init__(self) -> None:
@@ -65,7 +60,7 @@ class IntervalTree(Generic[ValueT]):
         return _values_containing_any_key(self._root, keys, 0, len(keys))
 
 
-def _values_containing_key(node: _IntervalNode[ValueT] | None, key: bytes) -> Iterator[ValueT]:
+def _values_containing_key[ValueT](node: _IntervalNode[ValueT] | None, key: bytes) -> Iterator[ValueT]:
     # Recurse into left subtrees only, and loop over right ones.
     while node is not None and (not node.max_end or key < node.max_end):
         if node.left is not None:
@@ -78,7 +73,7 @@ def _values_containing_key(node: _IntervalNode[ValueT] | None, key: bytes) -> It
         node = node.right
 
 
-def _values_containing_any_key(
+def _values_containing_any_key[ValueT](
     node: _IntervalNode[ValueT] | None, keys: Sequence[bytes], low: int, high: int
 ) -> Iterator[ValueT]:
     # Only keys[low:high] can match this subtree; prune it if there are none.
@@ -96,14 +91,16 @@ def _values_containing_any_key(
         node = node.right
 
 
-def _subtree_values(node: _IntervalNode[ValueT] | None) -> Iterator[ValueT]:
+def _subtree_values[ValueT](node: _IntervalNode[ValueT] | None) -> Iterator[ValueT]:
     while node is not None:
         yield from _subtree_values(node.left)
         yield node.value
         node = node.right
 
 
-def _insert_node(node: _IntervalNode[ValueT] | None, new: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
+def _insert_node[ValueT](
+    node: _IntervalNode[ValueT] | None, new: _IntervalNode[ValueT]
+) -> _IntervalNode[ValueT]:
     if node is None:
         return new
     if new.range < node.range:
@@ -113,7 +110,7 @@ def _insert_node(node: _IntervalNode[ValueT] | None, new: _IntervalNode[ValueT])
     return _rebalance_subtree(node)
 
 
-def _remove_node(node: _IntervalNode[ValueT] | None, range: KeyRange) -> _IntervalNode[ValueT] | None:
+def _remove_node[ValueT](node: _IntervalNode[ValueT] | None, range: KeyRange) -> _IntervalNode[ValueT] | None:
     assert node is not None, "the range is not in the tree"
     if range < node.range:
         node.left = _remove_node(node.left, range)
@@ -131,7 +128,7 @@ def _remove_node(node: _IntervalNode[ValueT] | None, range: KeyRange) -> _Interv
     return _rebalance_subtree(node)
 
 
-def _update_height_and_max_end(node: _IntervalNode[ValueT]) -> int:
+def _update_height_and_max_end[ValueT](node: _IntervalNode[ValueT]) -> int:
     """Recompute an AVL node's height and maximum range end; return its left minus right subtree height."""
     height = balance = 0
     max_end = node.range[1]
@@ -151,7 +148,7 @@ def _update_height_and_max_end(node: _IntervalNode[ValueT]) -> int:
     return balance
 
 
-def _rebalance_subtree(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
+def _rebalance_subtree[ValueT](node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     """Restore a subtree's AVL balance after one insertion or removal, and return its new root."""
     balance = _update_height_and_max_end(node)
     if balance > 1:
@@ -167,7 +164,7 @@ def _rebalance_subtree(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     return node
 
 
-def _rotate_right(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
+def _rotate_right[ValueT](node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     top = node.left
     assert top is not None
     node.left, top.right = top.right, node
@@ -176,7 +173,7 @@ def _rotate_right(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     return top
 
 
-def _rotate_left(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
+def _rotate_left[ValueT](node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     top = node.right
     assert top is not None
     node.right, top.left = top.left, node

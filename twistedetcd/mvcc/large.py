@@ -5,8 +5,6 @@ Such a revision is applied in slices.  Each slice is matched immediately, while 
 that publishing the revision does not stall the reactor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -6,8 +6,6 @@ found would rewrite a page for every record.  They are therefore sorted in short
 they are taken, so that no step blocks the reactor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import heappop, heappush, heapreplace
 

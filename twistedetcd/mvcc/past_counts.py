@@ -5,8 +5,6 @@ Each page of a list reports how many keys remain. Once its revision is too old f
 creations and deletions, that takes a scan. With the previous page's count, a page scans only its own keys.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

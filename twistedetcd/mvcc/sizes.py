@@ -5,8 +5,6 @@ The index holds no sizes, which would cost memory and time on every write. This 
 records instead: all of them in a small store, and thousands in a large one.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Read and write transactions on the MVCC store, which may span several reactor turns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import repeat
 from typing import TYPE_CHECKING

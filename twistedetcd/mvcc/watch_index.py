@@ -1,7 +1,5 @@
 """Indexes watches by key range, to find those that match a change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -9,8 +9,6 @@ a response.  So a merged batch keeps its revisions as *parts*, and is *split* in
 budget allows.  The quietest watches get the budget first, so that busier keys cannot take it from them.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from operator import itemgetter
 from typing import Final, NamedTuple

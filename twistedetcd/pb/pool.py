@@ -5,8 +5,6 @@ The default pool allows only one definition of ``etcdserverpb.RangeRequest``.  A
 application also import another etcd client.  The two sets of classes are distinct: exchange serialized bytes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.descriptor import FileDescriptor

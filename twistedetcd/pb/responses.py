@@ -1,7 +1,5 @@
 """Parses the responses of RPCs, including those that exceed the protobuf library's nesting limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ What the ``.proto`` files do not say about each RPC, for both the client and the
 No column has a default, and this module cannot be imported while an RPC lacks its row.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto

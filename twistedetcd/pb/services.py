@@ -1,7 +1,5 @@
 """A registry of gRPC methods, built from the protobuf descriptors at import time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType

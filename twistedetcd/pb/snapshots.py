@@ -5,8 +5,6 @@ etcd sends no header with a snapshot, and a real header never has the term 0.  S
 in the last message, which etcd's clients ignore and its proxies pass on.
 """
 
-from __future__ import annotations
-
 from twistedetcd.pb.rpc_pb2 import SnapshotResponse
 
 UNCONFIRMED_SNAPSHOT_WARNING = (

@@ -1,7 +1,5 @@
 """Selection of the peer transport plugin, and the no-op transport for single-member clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The transports' side of `IDirectoryChecker` and `IOriginChecker`, which a receiver need not provide."""
 
-from __future__ import annotations
-
 from twistedetcd.interfaces import DirectoryIdentities, IDirectoryChecker, IOriginChecker, IRaftReceiver
 
 

@@ -1,7 +1,5 @@
 """The Raft messages that a peer transport carries, and their conversion to bytes and back."""
 
-from __future__ import annotations
-
 from twistedetcd import wire
 from twistedetcd.raft.types import Message, MessageType
 

@@ -1,7 +1,5 @@
 """Logs that a peer is unreachable, in the same way for both protocols."""
 
-from __future__ import annotations
-
 import os
 from errno import ECONNRESET
 

@@ -1,7 +1,5 @@
 """The peer listener, which serves the peer protocols and HTTP/1.1 on the same port."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Protocol

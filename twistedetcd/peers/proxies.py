@@ -8,8 +8,6 @@ If only one of them is behind a proxy, it dials the other, and both use those co
 it needs a snapshot, for which the sender must dial it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Feeds a database snapshot to a connection, paced by time and by the connection's backpressure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

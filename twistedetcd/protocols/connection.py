@@ -1,7 +1,5 @@
 """The Twisted protocol that moves bytes between a transport and the gRPC state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ read, and the paused connections resume in rotation.  No call is refused, and th
 their order.
 """
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from twistedetcd.util.turn_share import TurnShare

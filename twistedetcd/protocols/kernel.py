@@ -1,7 +1,5 @@
 """Asks the kernel what Twisted does not report.  Each function has an answer for a kernel that cannot say."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

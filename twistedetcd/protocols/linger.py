@@ -1,7 +1,5 @@
 """Closes a connection so that a client that is still sending can read the response (RFC 9112, 9.6)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime

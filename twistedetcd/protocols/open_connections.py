@@ -7,8 +7,6 @@ Until it is accepted, a connection waits in the listen backlog.  If that is full
 again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from twisted.internet.interfaces import IReactorTime

@@ -18,8 +18,6 @@ one.  Steps 3 and 4 therefore hand out the same free space: neither protocol can
 on both may take twice the limit.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from enum import Enum

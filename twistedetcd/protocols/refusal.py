@@ -1,7 +1,5 @@
 """Lets a port refuse connections on any Twisted server endpoint."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IAddress, ITCPTransport

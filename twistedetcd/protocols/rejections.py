@@ -5,8 +5,6 @@ Such a client gets no gRPC status, so the counters of calls look healthy althoug
 A refusal for load is counted with the other limits instead; see ``CallCounters.record_refusal``.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 
 from twisted.internet.interfaces import IAddress, IReactorTime

@@ -5,8 +5,6 @@ If a client's host vanishes, the kernel closes the connection, on Linux after 5 
 notices that on an HTTP/1.1 connection: a client port has no idle timeout, and sends no WebSocket pings.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ is awake and is checked in every round.  Any other connection sleeps until its n
 While all sleep, so do the rounds.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Direct socket reads and writes that do not wait for the next reactor iteration."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any

@@ -5,12 +5,9 @@ The kernel often schedules a process that our write woke on our CPU, where it wa
 after a response lets it run before our background work.  With enough CPUs this only costs a system call.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable
-from typing import TypeAlias
 
 from twistedetcd.util.latency import LatencyTracker
 
@@ -21,7 +18,7 @@ YIELD_SUSPENSION_SECONDS = 10.0
 is_standalone_process = False
 """Whether the member has its own process (see `twistedetcd.tap`). An embedded one never yields the CPU."""
 
-CPUYieldFunction: TypeAlias = Callable[[], None]
+type CPUYieldFunction = Callable[[], None]
 """A function that yields the CPU, called after sending a response and before background work."""
 
 

@@ -1,7 +1,5 @@
 """Handlers for the driver's acknowledgements that entries or a snapshot were persisted or applied."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.describe import describe

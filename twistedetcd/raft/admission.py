@@ -5,8 +5,6 @@ The handlers trust their input, and an invariant violation stops the member.  A 
 that, so invalid messages are rejected here with a recoverable error.
 """
 
-from __future__ import annotations
-
 from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.errors import LocalMessageError, MalformedMessageError, PeerNotFoundError
 from twistedetcd.raft.state import Raft

@@ -1,7 +1,5 @@
 """Message handlers of candidates and pre-candidates, which yield to a leader of their own term."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.describe import role_name
 from twistedetcd.raft.follower import handle_leader_message
 from twistedetcd.raft.state import Raft

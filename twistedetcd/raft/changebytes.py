@@ -5,8 +5,6 @@ Raft reads the changes in its own log (a leader checks them before it appends th
 and no others, are read and written here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twistedetcd.raft.errors import ConfChangeError

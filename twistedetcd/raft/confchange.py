@@ -5,10 +5,7 @@ A change of one voter may be made at once.  Anything larger goes through a joint
 voters become its outgoing half, the change is made to the incoming half, and leaving drops the outgoing one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
 from twistedetcd.raft.progress import Inflights, Progress
@@ -21,7 +18,7 @@ from twistedetcd.raft.types import (
     ConfState,
 )
 
-ProgressMap: TypeAlias = dict[int, Progress]
+type ProgressMap = dict[int, Progress]
 
 
 def restore(state: ConfState, last_index: int, window: Inflights) -> tuple[ConfState, ProgressMap]:

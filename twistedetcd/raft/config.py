@@ -1,7 +1,5 @@
 """The configuration of one raft member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

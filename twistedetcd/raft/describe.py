@@ -1,7 +1,5 @@
 """Formats Raft values as etcd's raft does, for traces and errors."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.types import ConfChangeV2, ConfState, MessageType, Role

@@ -1,7 +1,5 @@
 """Campaigns and votes (raft paper, 5.2 and 5.4.1; the pre-vote: dissertation, 9.6)."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from twistedetcd.raft.describe import message_type_name

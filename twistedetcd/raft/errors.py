@@ -1,7 +1,5 @@
 """Errors raised by Raft and its storage.  None is returned directly to a client."""
 
-from __future__ import annotations
-
 
 class RaftError(Exception):
     """Raft rejected a call or message without changing its state."""

@@ -1,7 +1,5 @@
 """A follower's message handlers: it follows its leader, and forwards what only a leader can do."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.election import CampaignType, start_election
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.membership import restore_snapshot

@@ -5,8 +5,6 @@ Invariant: applied <= applying <= committed <= last index.  An index is *applyin
 it, and applied once the caller has acknowledged applying it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 
@@ -89,14 +87,14 @@ class RaftLog:
         """Return the term at ``index``; 0 when it is not known."""
         try:
             return self.term(index)
-        except (LogCompactedError, LogUnavailableError):
+        except LogCompactedError, LogUnavailableError:
             return 0
 
     def has_term_at_index(self, index: int, term: int) -> bool:
         """Return whether the entry or snapshot at ``index`` has the given term."""
         try:
             return self.term(index) == term
-        except (LogCompactedError, LogUnavailableError):
+        except LogCompactedError, LogUnavailableError:
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
@@ -213,7 +211,7 @@ class RaftLog:
         while index > 0:
             try:
                 local_term = self.term(index)
-            except (LogCompactedError, LogUnavailableError):
+            except LogCompactedError, LogUnavailableError:
                 return index, 0
             if local_term <= term:
                 return index, local_term

@@ -1,7 +1,5 @@
 """Switches the Raft configuration when a change is applied (dissertation, 4) or a snapshot is restored."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.confchange import ConfChanger, restore
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ConfChangeError, InvariantError

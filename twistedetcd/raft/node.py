@@ -18,8 +18,6 @@ valid only in its own term, because an entry can be replaced and even restored w
 (``tests/vectors/async_aba.txt``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.acknowledged import on_entries_applied

@@ -4,8 +4,6 @@ Quorum calculations for majority and joint configurations.
 A joint configuration has two halves and agrees only when both do; an empty half agrees with everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 

@@ -6,8 +6,6 @@ reads for its sender.  A late response therefore never confirms a read registere
 sent, even if two members chose the same read context.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -6,8 +6,6 @@ parked until then.  That holds for a single voter too:
 the commit index it stored may lag behind what it acknowledged.
 """
 
-from __future__ import annotations
-
 from twistedetcd.raft.progress import Progress
 from twistedetcd.raft.quorum import VoteResult
 from twistedetcd.raft.state import Raft

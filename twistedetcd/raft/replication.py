@@ -1,7 +1,5 @@
 """How a leader appends to its log, sends it to the members, and commits it (raft paper, 5.3 and 5.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.errors import (
@@ -100,7 +98,7 @@ def send_append(
     previous = progress.next - 1
     try:
         previous_term = raft.log.term(previous)
-    except (LogCompactedError, LogUnavailableError):
+    except LogCompactedError, LogUnavailableError:
         return _send_snapshot(raft, to, progress)
     entries: Sequence[Entry] = ()
     # With a full window an empty append is still sent: its response reveals lost entries.

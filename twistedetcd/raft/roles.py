@@ -7,17 +7,14 @@ A role ignores the message types for which it has no handler.
 that the message is ignored; a star, that it is accepted only from configured members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
 
 from twistedetcd.raft import acknowledged, candidate, election, follower, leader, reads
 from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, Role
 
-MessageHandler: TypeAlias = Callable[[Raft, Message], None]
+type MessageHandler = Callable[[Raft, Message], None]
 
 
 def ignore_message(raft: Raft, message: Message) -> None:

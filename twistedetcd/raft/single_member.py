@@ -5,8 +5,6 @@ On the general path the member acknowledges its own entry, counts that as a quor
 two Readys, one to persist and one to apply.  That adds latency to every sequential put.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.state import Raft

@@ -4,8 +4,6 @@ Entry sizes, in two measures that must not be mixed: encoded (protobuf) and payl
 Both run once per batch on the write path, so a batch is measured by C loops over the whole of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 

@@ -4,8 +4,6 @@ The state of one raft member, and its changes of role.
 The message handlers are functions of this state, in the modules beside it; ``roles.py`` lists them.
 """
 
-from __future__ import annotations
-
 from twistedetcd.raft.confchange import restore
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.describe import describe

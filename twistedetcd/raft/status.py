@@ -1,7 +1,5 @@
 """A member's raft state, for metrics, the cluster's status and tests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

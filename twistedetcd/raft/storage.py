@@ -4,8 +4,6 @@ The durable log as raft reads it, and its implementation in memory, beside the w
 The driver appends a `Ready`'s entries here once they are saved; raft reads them back from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

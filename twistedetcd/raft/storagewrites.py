@@ -1,7 +1,5 @@
 """Builds the MsgStorageAppend and MsgStorageApply messages of a Ready, and their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.state import Raft

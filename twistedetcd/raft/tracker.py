@@ -1,7 +1,5 @@
 """The configuration a member acts under, its view of each member in it, and the votes of a campaign."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from twistedetcd.raft.progress import Progress

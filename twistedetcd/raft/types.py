@@ -1,7 +1,5 @@
 """The values that raft takes and returns.  Field meanings and numbers are raftpb's; all are immutable."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple, Protocol

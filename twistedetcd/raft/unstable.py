@@ -5,8 +5,6 @@ The log entries and snapshot that have not been persisted yet.
 They are dropped when the save is acknowledged, unless they were replaced meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.raft.errors import InvariantError

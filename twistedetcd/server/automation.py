@@ -1,7 +1,5 @@
 """Reports the actions that a member takes without a command: in the log, in metrics and in the console."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twistedetcd.util.log_events import routine

@@ -1,7 +1,5 @@
 """Carries a fatal error from a member's components to the member, which is built after them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.python.failure import Failure

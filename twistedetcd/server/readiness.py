@@ -1,7 +1,5 @@
 """Tracks when a starting member can serve clients, and logs what it is waiting for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred

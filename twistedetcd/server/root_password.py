@@ -11,8 +11,6 @@ Several members may take them at once, and any may die between two, because:
    authentication is on, although it was disabled since.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable
 

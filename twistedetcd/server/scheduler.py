@@ -9,8 +9,6 @@ A running read accumulates its result, so only a few may run.  A read that finds
 reads are closed and later restarted, so that they hold neither memory nor a transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Waiters: the receivers of a request's outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

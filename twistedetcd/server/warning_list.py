@@ -5,8 +5,6 @@ The list polls its sources and keeps only what they still report, so no componen
 warning.  Health checks never read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto

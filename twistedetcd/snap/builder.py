@@ -1,7 +1,5 @@
 """Fills an empty backend with the records of a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ A file holds {crc=1, data=2}: a raftpb.Snapshot and its CRC-32C.  Its data is th
 reads from there; the keys are in the backend.
 """
 
-from __future__ import annotations
-
 import os.path
 import re
 from collections.abc import Iterator

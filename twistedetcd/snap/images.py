@@ -5,8 +5,6 @@ A file is renamed into place only when it is complete, verified and durable.  On
 backend keeps it; any other copies it into a new store.  Release 0.3.0 kept it until it was installed.
 """
 
-from __future__ import annotations
-
 import os.path
 import re
 from contextlib import suppress

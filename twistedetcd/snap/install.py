@@ -7,8 +7,6 @@ backend that is opened with the marker holds mixed data and must not be read unt
 repeated, so the snapshot file must be kept until then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

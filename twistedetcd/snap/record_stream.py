@@ -16,8 +16,6 @@ The last block has no name and no records. It holds the count and sum of the rec
 and a CRC-32C of everything before it except the keys and values that this checksum covers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from io import BytesIO
 from itertools import chain

@@ -4,8 +4,6 @@ The database snapshots that a member sends to and receives from its peers.
 A received file is the only copy of its data until the backend has stored all of it durably.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any

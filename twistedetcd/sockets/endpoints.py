@@ -1,7 +1,5 @@
 """A TLS client endpoint, shared by the peer transport, the client and the gateway."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

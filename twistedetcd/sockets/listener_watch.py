@@ -1,7 +1,5 @@
 """Detection of a listener that the reactor has closed, which Twisted does not report to its owner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from twisted.internet.interfaces import IListeningPort, IReactorTime

@@ -1,7 +1,5 @@
 """Opens the client and peer listening ports, with TLS for the URLs that require it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

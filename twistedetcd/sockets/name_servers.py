@@ -5,8 +5,6 @@ DNS queries with failover between name servers, by the rules of Go's resolver.
 a different server.  It is therefore given one server and one attempt at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

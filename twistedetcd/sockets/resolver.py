@@ -6,8 +6,6 @@ minute when name servers do not respond.  In Twisted's thread pool, a few such l
 and block process exit.  Twisted also rejects hostnames with underscores, which containers use.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from threading import Thread

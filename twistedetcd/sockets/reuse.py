@@ -13,8 +13,6 @@ Timers run between batches, so both steps 2 and 3 use one.  Either would be enou
 application has connection attempts and listeners of its own.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,12 +1,9 @@
 """How blocking code waits for the reactor's thread."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from twisted.internet.defer import succeed
 
@@ -16,7 +13,6 @@ from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
 from twistedetcd.errors import CallTimeoutError, EtcdError
 
-T = TypeVar("T")
 _POLL_SECONDS = 0.001
 
 
@@ -44,7 +40,7 @@ class _Completion:
         return self._is_done
 
 
-def wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T:
+def wait_for_reactor_job[T](job: ReactorJob[T], timeout: float | None = None) -> T:
     """Block on a call in the reactor's thread, and cancel it if the wait is interrupted or times out."""
     done = _Completion(job.thread)
     try:

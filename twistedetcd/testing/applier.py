@@ -17,8 +17,6 @@ repeats each request with keys, values and range ends that are not UTF-8, which 
 It cannot check whether results depend on the host, the date or the plugin's version.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy

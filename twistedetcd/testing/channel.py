@@ -15,8 +15,6 @@ advance the simulated clock and deliver pending bytes.  Endpoint failover, authe
 need separate tests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -5,8 +5,6 @@ These use `Timers` because ``task.Clock`` sorts all pending calls at every step,
 schedules about a thousand calls per second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Any

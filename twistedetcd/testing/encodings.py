@@ -1,9 +1,7 @@
 """Generators of protobuf messages and of their unusual or malformed encodings, for testing decoders."""
 
-from __future__ import annotations
-
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.empty_pb2 import Empty
@@ -12,8 +10,6 @@ from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from twistedetcd.util.varint import varint
-
-MessageT = TypeVar("MessageT", bound=Message)
 
 VARINT_BOUNDARY_LENGTHS = (
     0,
@@ -36,7 +32,7 @@ _UNKNOWN_FIELD_NUMBERS = (15, 77, 3000)
 _SAMPLE_STRINGS = ("", "root", "a", "é", "\0", "3.5", "http://10.0.0.9:2380", "http://[", "{}", "n" * 600)
 
 
-def random_message(
+def random_message[MessageT: Message](
     random: Random, message_class: type[MessageT], bytes_max: int = 300, depth: int = 4
 ) -> MessageT:
     """

@@ -13,8 +13,6 @@ Mix it into a trial test case and implement ``make_files``::
 Crash consistency is not tested, because only a simulated disk can crash on demand.
 """
 
-from __future__ import annotations
-
 import os.path
 from typing import TYPE_CHECKING
 

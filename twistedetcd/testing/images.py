@@ -5,8 +5,6 @@ The sender sends the Raft snapshot message, the chunks, and an end marker.  The 
 requesting the next chunk number.  Either side may abort at any time, and does so after an idle timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
@@ -123,7 +121,7 @@ class _OutgoingSnapshotTransfer:
             if self._chunk_iterator is None:
                 self._chunk_iterator = self._db_snapshot.chunks()
             chunk = next(self._chunk_iterator, None)
-        except (EtcdError, MemberError, OSError):
+        except EtcdError, MemberError, OSError:
             self.end(False)
             return
         if chunk is None:
@@ -185,7 +183,7 @@ class IncomingSnapshots:
             before.abort()  # a new transfer means that the peer abandoned the previous one
         try:
             sink = self._raft_receiver.receive_snapshot(decode_message(packet.body))
-        except (EtcdError, MemberError, OSError):
+        except EtcdError, MemberError, OSError:
             self._transport.send_packet(packet.sender, Lane.STREAM, "image refused", b"", packet.number)
         else:
             incoming = _IncomingSnapshotTransfer(self._transport, packet, sink, self._on_transfer_ended)
@@ -253,7 +251,7 @@ class _IncomingSnapshotTransfer:
             self._idle_timer.reset(TRANSFER_IDLE_TIMEOUT_SECONDS)
             try:
                 has_capacity = self._snapshot_sink.write(packet.body)
-            except (EtcdError, MemberError, OSError):
+            except EtcdError, MemberError, OSError:
                 self._on_sink_failure(Failure())
             else:
                 (has_capacity or succeed(None)).addCallback(lambda _: self._request_next_chunk())

@@ -5,8 +5,6 @@ A `MemoryTransport` plays the kernel's socket.  Above it is Twisted's own `FileD
 producers and closing behave as they do on a real reactor.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Sequence

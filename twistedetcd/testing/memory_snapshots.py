@@ -1,7 +1,5 @@
 """A non-durable, in-memory snapshotter for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zope.interface import implementer

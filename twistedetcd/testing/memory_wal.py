@@ -1,7 +1,5 @@
 """A non-durable, in-memory WAL for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Self
 

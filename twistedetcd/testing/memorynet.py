@@ -1,7 +1,5 @@
 """In-memory stream connections on a simulated clock, with stalls, partitions and backpressure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -6,8 +6,6 @@ scripted scenario can hold and release individual packets.  Members attach throu
 `twistedetcd.testing.peers.SimulatedTransport`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The packets of the simulated network."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import NamedTuple
 

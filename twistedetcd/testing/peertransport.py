@@ -31,8 +31,6 @@ size, the memory that a snapshot transfer needs, or that ``send`` reports a drop
 returned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any

@@ -13,8 +13,6 @@ The suite takes up to about a minute.  Run the quick suite of the plugin's inter
 that a short run of a cluster does not reach.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Loopback ports that stay free while a member restarts, even if other tests run in parallel."""
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import os
@@ -29,7 +27,7 @@ def _open_reservations() -> int:
 def _remove_if_unused(path: Path, descriptor: int) -> None:
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):  # POSIX allows either error if another process has a lock.
+    except BlockingIOError, PermissionError:  # POSIX allows either error if another process has a lock.
         return
     if os.fstat(descriptor).st_nlink:  # Otherwise the path may name a newer file.
         path.unlink()

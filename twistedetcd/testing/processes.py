@@ -1,7 +1,5 @@
 """Members that run as child processes, so that a test can kill them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -10,13 +8,10 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from twistedetcd import sync
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.testing.ports import free_ports
-
-T = TypeVar("T")
 
 TRANSIENT_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 """The codes of the errors that a healthy cluster returns during a start or an election."""
@@ -171,7 +166,7 @@ class ProcessCluster:
             finally:
                 process.kill()
 
-    def wait_until(self, condition: Callable[[], T], what: str) -> T:
+    def wait_until[T](self, condition: Callable[[], T], what: str) -> T:
         """Return the first true result of ``condition``.  Fail at once if a member has exited."""
         deadline = time.monotonic() + self._wait_seconds
         while True:
@@ -190,7 +185,7 @@ class ProcessCluster:
                 raise AssertionError(f"waited {self._wait_seconds:g} seconds for {what}{cause}")
             time.sleep(_POLL_SECONDS)
 
-    def call(self, function: Callable[[sync.Client], T], member: MemberProcess | None = None) -> T:
+    def call[T](self, function: Callable[[sync.Client], T], member: MemberProcess | None = None) -> T:
         """Call a function with a client of one member, again after each transient error."""
         member = member or self.running[0]
         # A client that dialed a member which is still starting would log its retries.

@@ -1,7 +1,5 @@
 """Recording test doubles for a peer transport's receiver, snapshot source and snapshot sink."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """``python -m twistedetcd.testing.roles``: print the table of Raft message handlers."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE, MessageHandler
 from twistedetcd.raft.types import MessageType, Role

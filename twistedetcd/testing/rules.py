@@ -1,17 +1,13 @@
 """Makes the failures and skips of a conformance suite say which rule is broken."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 from unittest import SkipTest
 
-SuiteT = TypeVar("SuiteT", bound=type)
 
-
-def names_rules(suite: SuiteT) -> SuiteT:
+def names_rules[SuiteT: type](suite: SuiteT) -> SuiteT:
     """Add a test's rule, which is the first line of its docstring, to each exception that it raises."""
     for name, test in list(vars(suite).items()):
         if name.startswith("test_"):

@@ -1,7 +1,5 @@
 """The syntax for a range of seeds, which all simulators share."""
 
-from __future__ import annotations
-
 import re
 from argparse import ArgumentTypeError
 

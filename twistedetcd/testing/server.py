@@ -1,7 +1,5 @@
 """A real member on a free loopback port, for tests of any client or subprocess."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from tempfile import TemporaryDirectory
@@ -16,7 +14,7 @@ __all__ = ["ServerMixin", "empty_store", "temporary_member"]
 
 
 @contextmanager
-def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member, None, None]:
+def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member]:
     """Run an empty single-member cluster in a background thread.  ``options`` override the defaults."""
     # If the block is still open at exit, the directory is removed while the member may write to it.
     with TemporaryDirectory(prefix="twistedetcd-", ignore_cleanup_errors=True) as directory:

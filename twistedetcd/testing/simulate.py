@@ -1,7 +1,5 @@
 """``python -m twistedetcd.testing.simulate``: run seeded cluster simulations with load and faults."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -7,8 +7,6 @@ as on Linux: unwritten data still reads back from the cache, and the next fsync 
 A crash returns a new disk, so the same state can be crashed many times.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import os.path

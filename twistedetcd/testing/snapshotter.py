@@ -14,8 +14,6 @@ Mix it into a trial test case and implement ``make`` and ``open_again``::
             return MySnapshotter(snapshotter.directory)
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from zope.interface.verify import verifyObject

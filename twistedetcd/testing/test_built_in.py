@@ -4,8 +4,6 @@ The built-in plugins pass their conformance suites.  ``trial twistedetcd`` runs 
 They check an installation, with its libraries and its disk, so they need nothing but the package itself.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

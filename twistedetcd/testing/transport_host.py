@@ -1,7 +1,5 @@
 """Opens a plugin's peer transports on simulated reactors, for `PeerTransportKit`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

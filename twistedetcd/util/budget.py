@@ -1,15 +1,10 @@
 """A limit on bytes in use, with the queue of those that wait for it."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
-
-Holder = TypeVar("Holder", bound=Hashable)
 
 
-class Budget(Generic[Holder]):
+class Budget[Holder: Hashable]:
     """
     Counts the bytes that each holder uses, and keeps the waiters in order of arrival.
 

@@ -5,8 +5,6 @@ Subclasses supply the clock and run the calls: `twistedetcd.util.monotonic` for 
 `twistedetcd.testing.clock` for simulations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from math import inf, nextafter

@@ -1,7 +1,5 @@
 """CRC-32C, which etcd uses for WAL records, snapshot files and store hashes."""
 
-from __future__ import annotations
-
 import warnings
 from importlib.util import find_spec
 from platform import python_implementation

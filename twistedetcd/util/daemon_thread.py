@@ -1,7 +1,5 @@
 """Runs blocking work without the reactor's thread pool, which belongs to the application and may be full."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import Thread
 from typing import Any

@@ -1,7 +1,5 @@
 """Access to protobuf descriptors that works with protobuf 5, 6 and 7."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -5,8 +5,6 @@ Only the effective IDs change.  The real user stays root, so the other user can 
 process, which may hold root's credentials.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pwd

@@ -4,8 +4,6 @@ The system calls that make files and directories durable.  No other module makes
 On macOS, ``fsync`` leaves the data in the drive's cache, which only ``F_FULLFSYNC`` flushes; see fsync(2).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

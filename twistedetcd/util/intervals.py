@@ -1,7 +1,5 @@
 """Sets of keys made of ranges, such as those that a transaction deletes, or that a user may read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twistedetcd.util.trees import OOBTree

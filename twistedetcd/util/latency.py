@@ -1,7 +1,5 @@
 """Decides from recent durations whether a blocking step may run in the reactor's thread."""
 
-from __future__ import annotations
-
 from math import inf
 
 AVERAGE_WINDOW_SAMPLES = 8

@@ -1,7 +1,5 @@
 """Exports of a package that are imported on first use, so that its small modules can be imported alone."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import Any

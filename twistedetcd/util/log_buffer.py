@@ -5,15 +5,13 @@ Each destination has its own buffer and writer thread.  A full buffer drops its 
 before an exit, which include a fatal message, are always kept.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from threading import Condition, Thread, current_thread
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
@@ -28,12 +26,11 @@ _FAST_WRITE_SECONDS_MAX = 0.002
 dropped_line_counts: Counter[str] = Counter()
 """The number of lines that this process has dropped, by destination."""
 
-LineT = TypeVar("LineT")
 _running_log_buffers: set[LogBuffer[Any]] = set()
 _log = Logger()
 
 
-class LogBuffer(Generic[LineT]):
+class LogBuffer[LineT]:
     """
     The lines on their way to one destination.  Any thread may call any method.
 

@@ -5,8 +5,6 @@ As in etcd, JSON output has a fixed message and separate fields.  Text logs such
 fields to the message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

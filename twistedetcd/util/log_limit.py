@@ -1,7 +1,5 @@
 """Rate limiting for repeated log messages, such as those caused by a rejected client that keeps retrying."""
 
-from __future__ import annotations
-
 import re
 
 from twisted.internet.interfaces import IReactorTime

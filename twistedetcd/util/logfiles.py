@@ -1,7 +1,5 @@
 """Log files with size-based rotation, configured by ``--log-rotation-config-json``."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -5,8 +5,6 @@ A field or an exception may hold a client's text, such as the name in a failed l
 Python's `logging` would write that as it is, so it could forge a line or control a terminal.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Self, cast
 

@@ -7,8 +7,6 @@ delays timers by an hour.  The standalone server switches its reactor to the mon
 view of it that has its own timers.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

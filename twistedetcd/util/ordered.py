@@ -5,15 +5,11 @@ A map is a dictionary plus a sorted list of its keys.  On PyPy, a lookup among a
 1 µs, against 10 µs with pure-Python ``BTrees``.  On CPython, ``BTrees`` uses less memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from sortedcontainers import SortedList
 
-KeyT = TypeVar("KeyT")
-ValueT = TypeVar("ValueT")
 _MISSING_SENTINEL: Any = object()
 
 
@@ -66,7 +62,7 @@ class RangeView:
         return key if self._item_for_key is None else self._item_for_key(key)
 
 
-class OOBTree(Generic[KeyT, ValueT]):
+class OOBTree[KeyT, ValueT]:
     """A sorted map that stands in for ``BTrees.OOBTree.OOBTree``."""
 
     def __init__(self) -> None:
@@ -162,7 +158,7 @@ class OOBTree(Generic[KeyT, ValueT]):
         return iter(self.items(*limits))
 
 
-class OOTreeSet(OOBTree[KeyT, None]):
+class OOTreeSet[KeyT](OOBTree[KeyT, None]):
     """A sorted set, implemented as a sorted map with ``None`` values."""
 
     def add(self, key: KeyT) -> int:

@@ -1,7 +1,5 @@
 """Shares the reactor between bulk work and requests by time, because turns get longer under load."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 SLICE_SECONDS_MIN = 0.002

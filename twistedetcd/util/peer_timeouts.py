@@ -4,8 +4,6 @@ Scales a timeout between members with ``--election-timeout``, which operators ra
 Joining a cluster and every peer RPC use this.
 """
 
-from __future__ import annotations
-
 DEFAULT_ELECTION_SECONDS = 1.0
 
 

@@ -1,7 +1,5 @@
 """Recognizes a secret key that was pasted where a path or another setting belongs."""
 
-from __future__ import annotations
-
 import re
 
 # An error can quote megabytes.  Repetitions that can contain the start of another match are therefore

@@ -1,7 +1,5 @@
 """Histograms for a member's metrics; `twistedetcd.api.metrics` publishes them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """The error for a thread that the system refuses.  The command-line tools import this without Twisted."""
 
-from __future__ import annotations
-
 import errno
 from threading import Thread
 

@@ -6,8 +6,6 @@ at any time.  Work for which a running member needs a thread therefore waits, wi
 of a member, a client or a command fails with `ThreadRefusedError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.util.logger import Logger

@@ -6,8 +6,6 @@ common origin.  Jobs of 0.1 s, 0.5 s and 5 s then take ten wake-ups a second tog
 clock's zero, because the members on one machine would share that, and would do everything at the same moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Frees the stack frames of a handled error without the cyclic garbage collector."""
 
-from __future__ import annotations
-
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from traceback import walk_tb
 from types import FrameType, TracebackType

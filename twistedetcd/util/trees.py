@@ -5,8 +5,6 @@ Sorted maps and sets for large, frequently changing key sets, from the ``BTrees`
 `twistedetcd.util.ordered`.
 """
 
-from __future__ import annotations
-
 from platform import python_implementation
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Protobuf's varints: seven bits in each byte, the lowest first, and a high bit while more bytes follow."""
 
-from __future__ import annotations
-
 from typing import Final
 
 UINT64_BITS: Final = 64

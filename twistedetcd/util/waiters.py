@@ -1,18 +1,14 @@
 """Deferreds that wait for one event, and that their callers may cancel independently."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-ResultT = TypeVar("ResultT")
 
-
-class Waiters(Generic[ResultT]):
+class Waiters[ResultT]:
     """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
 
     def __init__(self) -> None:

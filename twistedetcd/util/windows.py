@@ -1,7 +1,5 @@
 """The error on Windows, which lacks the file locks and resource limits that a member and its tools need."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -14,10 +14,8 @@ limits how many jobs hold memory or a read transaction, nor rotates among connec
 job, whereas a job within its share runs at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 SLICE_KEYS: Final = 1000
 """Number of keys read or changed before yielding to the reactor; this takes a few milliseconds."""
@@ -25,8 +23,7 @@ SLICE_KEYS: Final = 1000
 SLICE_BYTES: Final = 4 * 1024 * 1024
 """Bytes of records processed before yielding to the reactor; takes about as long as `SLICE_KEYS` keys."""
 
-ResultT = TypeVar("ResultT")
-Work: TypeAlias = Generator[None, None, ResultT]
+type Work[ResultT] = Generator[None, None, ResultT]
 """
 A long-running task written as a generator, whose return value is the task's result.
 
@@ -58,7 +55,7 @@ class SliceBudget:
         self._remaining_key_count -= keys
 
 
-def run_to_completion(work: Work[ResultT]) -> ResultT:
+def run_to_completion[ResultT](work: Work[ResultT]) -> ResultT:
     """Run a generator-based operation to completion and return its result."""
     while True:
         try:
@@ -68,7 +65,7 @@ def run_to_completion(work: Work[ResultT]) -> ResultT:
             return result
 
 
-def begin(work: Work[ResultT]) -> ResultT | Work[ResultT]:
+def begin[ResultT](work: Work[ResultT]) -> ResultT | Work[ResultT]:
     """Advance a generator-based operation once; return its result if it finished, else the generator."""
     try:
         next(work)

@@ -1,7 +1,5 @@
 """The default WAL plugin, ``--wal segments``, which uses etcd's file format."""
 
-from __future__ import annotations
-
 import os.path
 from typing import Any, ClassVar
 

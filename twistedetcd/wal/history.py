@@ -1,7 +1,5 @@
 """Reads entries that precede the newest Raft snapshot from the WAL segments that are still on disk."""
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Iterator
 from contextlib import closing

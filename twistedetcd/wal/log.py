@@ -6,8 +6,6 @@ next write, because raft can relearn that index.  A save that fills a segment co
 preallocated segment is durably renamed.
 """
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Sequence
 from math import inf

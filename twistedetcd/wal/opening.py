@@ -1,7 +1,5 @@
 """Blocking functions that create, lock and repair a WAL."""
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Sequence
 from typing import NamedTuple

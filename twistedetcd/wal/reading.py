@@ -1,7 +1,5 @@
 """WAL replay, starting from a snapshot that the WAL has recorded and committed."""
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Callable
 from contextlib import closing
@@ -271,7 +269,7 @@ def committed_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
                 elif kind == STATE:
                     commit = max(commit, decode_hard_state(data).commit)
             crc = scanner.crc
-        except (WALCorruptError, ValueError):
+        except WALCorruptError, ValueError:
             break
         finally:
             file.close()

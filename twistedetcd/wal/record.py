@@ -6,8 +6,6 @@ the record's length in its low 56 bits, and 0x80 | padding in its top byte if th
 proto2 {type=1, crc=2, data=3}; ``crc`` is CRC-32C over the data of all records so far, across segments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

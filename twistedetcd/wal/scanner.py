@@ -16,8 +16,6 @@ length field nor a record header are therefore a torn tail too, unless a record 
 zeros is corruption only if an applied entry is missing, and a record follows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple

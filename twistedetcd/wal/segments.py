@@ -5,8 +5,6 @@ Segments are filled with zeros, not just reserved, so that later fsyncs need not
 zeros also distinguish a torn write from corruption (see ``scanner.py``).
 """
 
-from __future__ import annotations
-
 import os.path
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """``--backend sqlite``: a storage backend built on the standard library's sqlite3 module."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence

@@ -9,8 +9,6 @@ A member dials each peer to which it has no connection, and both ends send on an
 gets a connection of its own, whose close ends the transfer.  `Connection` has the framing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -168,7 +166,7 @@ class PeerConnection(Connection):
                 finished.addCallbacks(lambda _: self.close_with(Kind.END), self.refuse_snapshot)
                 return
             self.sink = sink
-        except (errors.EtcdError, errors.MemberError, OSError):
+        except errors.EtcdError, errors.MemberError, OSError:
             self.refuse_snapshot(Failure())
 
     def refuse_snapshot(self, failure: Failure) -> None:

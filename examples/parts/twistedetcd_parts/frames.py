@@ -1,7 +1,5 @@
 """The connections of ``--peer-transport framed``: frames, queues, pings, and HTTP on the same port."""
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``--applier value-limit:bytes=N``: an applier that rejects values longer than N bytes."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from twisted.plugin import IPlugin

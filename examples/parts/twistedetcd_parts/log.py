@@ -1,7 +1,5 @@
 """``--wal sqlite``: a write-ahead log built on the standard library's sqlite3 module."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Sequence
@@ -100,7 +98,7 @@ class SQLiteLog:
             for statement in statements:
                 self._query(*statement)
             self._query("COMMIT")
-        except (OSError, WALClosedError):
+        except OSError, WALClosedError:
             self.close()
             return fail()
         return succeed(None)

@@ -1,7 +1,5 @@
 """``--peer-transport unix``: a transport that connects members on one machine through Unix sockets."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Base class for tests of the JSON API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

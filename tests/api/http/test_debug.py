@@ -1,7 +1,5 @@
 """The ``/debug/`` endpoints."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """The JSON gateway accepts and returns the same JSON as etcd's."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """A request whose headers are cached gets the same response as one that is parsed in full."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Large JSON requests and stream messages are converted in slices, with the same result as small ones."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from random import Random

@@ -1,7 +1,5 @@
 """JSON gateway requests whose body is streamed while responses are being sent."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

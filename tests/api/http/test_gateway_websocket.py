@@ -1,7 +1,5 @@
 """The JSON gateway over WebSocket, compatible with etcd's WebSocket proxy."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

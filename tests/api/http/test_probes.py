@@ -1,7 +1,5 @@
 """The health endpoints respond byte for byte as etcd's do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

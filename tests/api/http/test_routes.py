@@ -1,7 +1,5 @@
 """HTTP/1.1 on the client port."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Call interceptors: latency metrics, the audit log, rate limits and third-party interceptors."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tracing of calls, and the export of spans to a collector."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Sequence

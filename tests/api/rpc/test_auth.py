@@ -1,7 +1,5 @@
 """The Auth service: logging in, password handling and permission checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import bcrypt

@@ -1,7 +1,5 @@
 """Validation of key-value requests before they are executed."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The Downgrade RPC responds as etcd 3.6.17 does."""
 
-from __future__ import annotations
-
 from tests.api.calls import APICase
 from twistedetcd.errors import Code, NoLeaderError
 from twistedetcd.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse, StatusRequest, StatusResponse

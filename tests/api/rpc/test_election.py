@@ -1,7 +1,5 @@
 """The Election service on a member without a disk."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.api.calls import FakeStream

@@ -1,7 +1,5 @@
 """The memory that a range needs for values that it does not return, on each route and backend."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from typing import Any

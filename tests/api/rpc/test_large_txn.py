@@ -1,7 +1,5 @@
 """A large transaction is checked and applied in slices, with the same outcome as a small one."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The Lease service on a member without a disk."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

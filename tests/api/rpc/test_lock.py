@@ -1,7 +1,5 @@
 """The Lock service on a member without a disk."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

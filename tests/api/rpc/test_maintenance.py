@@ -1,7 +1,5 @@
 """Calls about the member and the cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Maintenance.Snapshot on a member without a disk."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """etcdserverpb.Watch as a client sees it: the response to each request, and its timing."""
 
-from __future__ import annotations
-
 import gc
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The ``check perf`` and ``check datascale`` commands."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from tests.cli.ctl import CtlCase

@@ -1,7 +1,5 @@
 """Building a channel to a cluster from the global flags."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

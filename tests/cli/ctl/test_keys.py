@@ -1,7 +1,5 @@
 """``get``, ``put``, ``del`` and ``compaction``, in all formats."""
 
-from __future__ import annotations
-
 import json
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase, Terminal

@@ -1,7 +1,5 @@
 """The ``lease``, ``lock`` and ``elect`` commands."""
 
-from __future__ import annotations
-
 import json
 import signal
 from unittest import mock

@@ -1,7 +1,5 @@
 """``member``, ``endpoint``, ``move-leader``, ``defrag``, ``alarm``, ``downgrade`` and ``snapshot``."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The ``make-mirror`` command."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, fail, succeed

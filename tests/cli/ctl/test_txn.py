@@ -1,7 +1,5 @@
 """Parsing and execution of the input of ``txn``."""
 
-from __future__ import annotations
-
 from tests.cli.ctl import CtlCase
 from twistedetcd.cli.ctl.reading import split_quoted_arguments
 from twistedetcd.cli.ctl.txn import parse_comparison

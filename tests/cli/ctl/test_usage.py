@@ -1,7 +1,5 @@
 """Command lookup, help text and environment variables."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

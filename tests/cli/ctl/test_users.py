@@ -1,7 +1,5 @@
 """``user``, ``role`` and ``auth``."""
 
-from __future__ import annotations
-
 from tests.cli.ctl import CtlCase
 from tests.tiers import extended
 

@@ -1,7 +1,5 @@
 """The output and error handling of ``watch``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

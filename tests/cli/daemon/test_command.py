@@ -1,7 +1,5 @@
 """Where ``twistedetcd run`` sends signals, and how it ends its command."""
 
-from __future__ import annotations
-
 from signal import SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2, SIGWINCH
 from typing import Any
 

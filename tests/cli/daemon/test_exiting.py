@@ -1,7 +1,5 @@
 """The end of a standalone process."""
 
-from __future__ import annotations
-
 from twisted.internet import reactor
 from twisted.internet.error import ReactorNotRunning
 from twisted.trial.unittest import SynchronousTestCase

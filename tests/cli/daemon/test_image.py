@@ -1,7 +1,5 @@
 """In the container image, a member follows the conventions of Bitnami's."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """Log lines as etcd writes them."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """systemd's ``sd_notify`` protocol, tested on a real Unix socket."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """The signal handlers of a standalone process."""
 
-from __future__ import annotations
-
 import signal
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What counts as progress during a start."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 

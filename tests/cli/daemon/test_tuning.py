@@ -1,7 +1,5 @@
 """The interpreter settings of a standalone process."""
 
-from __future__ import annotations
-
 import ctypes
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Base class for tests of the offline commands."""
 
-from __future__ import annotations
-
 import io
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any

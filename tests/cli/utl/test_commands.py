@@ -1,7 +1,5 @@
 """The commands of ``twistedetcdutl``, run on the data of a stopped twistedetcd member."""
 
-from __future__ import annotations
-
 import errno
 import io
 import json

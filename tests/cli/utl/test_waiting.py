@@ -1,7 +1,5 @@
 """``--timeout`` makes ``twistedetcdutl`` wait for a locked database."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

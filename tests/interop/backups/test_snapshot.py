@@ -1,7 +1,5 @@
 """``etcdctl snapshot save`` from a running member, and restoring the result with Go etcd."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

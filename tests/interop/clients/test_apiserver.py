@@ -1,7 +1,5 @@
 """The calls of a Kubernetes API server, as its storage layer makes them."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from threading import Barrier

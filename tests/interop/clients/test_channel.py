@@ -1,7 +1,5 @@
 """The client's network channel, against Go etcd and twistedetcd processes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from signal import SIGKILL
 from typing import Any

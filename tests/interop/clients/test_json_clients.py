@@ -1,7 +1,5 @@
 """Third-party JSON clients get the same results as with etcd: etcd3gw, tooz, txaioetcd and Patroni."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import urllib.request

@@ -1,7 +1,5 @@
 """Clients with a user name and password, against servers with and without authentication."""
 
-from __future__ import annotations
-
 import json
 
 import grpc  # type: ignore[import-untyped]

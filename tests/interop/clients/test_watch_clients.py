@@ -1,7 +1,5 @@
 """Programs that take a watch's position from the response header get every event of a backlog once."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

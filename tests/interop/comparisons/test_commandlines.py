@@ -1,7 +1,5 @@
 """``twistedetcdctl`` against twistedetcd prints what etcdctl 3.6.17 printed against etcd 3.6.17."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.trial.unittest import SynchronousTestCase

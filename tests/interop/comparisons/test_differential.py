@@ -1,7 +1,5 @@
 """Send the same random requests to Go etcd and twistedetcd, and compare every response."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from signal import SIGKILL, SIGTERM

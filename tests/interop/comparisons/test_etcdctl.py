@@ -1,7 +1,5 @@
 """Run the same etcdctl commands against Go etcd and twistedetcd, and compare their output and status."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Compare etcdctl's lease, lock and elect commands against Go etcd and twistedetcd."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

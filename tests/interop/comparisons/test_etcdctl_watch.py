@@ -1,7 +1,5 @@
 """Compare the output of ``etcdctl watch`` against Go etcd and twistedetcd."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess

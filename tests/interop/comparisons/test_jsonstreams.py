@@ -1,7 +1,5 @@
 """Streaming and maintenance calls of the JSON API, compared with a recording of Go etcd."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

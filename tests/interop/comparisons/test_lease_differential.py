@@ -1,7 +1,5 @@
 """Run the same lease, lock and election scripts on Go etcd and twistedetcd, and compare the responses."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Run the same watch scripts on Go etcd and twistedetcd, and compare the responses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

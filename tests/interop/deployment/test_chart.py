@@ -1,7 +1,5 @@
 """The Helm chart renders its values, and an API server accepts it.  `tests.deploy` runs its pods."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from itertools import product

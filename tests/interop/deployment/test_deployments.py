@@ -1,7 +1,5 @@
 """A member starts with the flags, environment variables and files that deployment tools write for etcd."""
 
-from __future__ import annotations
-
 from http.client import HTTPConnection
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The image of deploy/Dockerfile replaces etcd's, and the earlier example's."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Our client and etcdctl behind nginx, HAProxy and Traefik, with the settings in docs/examples."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

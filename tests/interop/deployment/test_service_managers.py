@@ -1,7 +1,5 @@
 """The systemd, Docker and Kubernetes examples of docs/deployment.md work as those tools would run them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -132,7 +132,7 @@ class SecureCluster(Members):
         """Return whether a member passes its liveness probe."""
         try:
             return self.get(name, "/livez") == "ok\n"
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
     def open_channel(self, name: str) -> grpc.Channel:

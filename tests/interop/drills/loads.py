@@ -270,7 +270,7 @@ class JsonWrites(Load):
             self._connection.request("POST", path, json.dumps(request).encode(), self._headers)
             response = self._connection.getresponse()
             body = response.read().decode()
-        except (HTTPException, OSError):
+        except HTTPException, OSError:
             self._connection.close()
             raise
         if response.status != HTTPStatus.OK:

@@ -11,7 +11,7 @@ class Interval(NamedTuple):
     began: float
     ended: float
 
-    def overlaps(self, other: "Interval") -> bool:
+    def overlaps(self, other: Interval) -> bool:
         return self.began <= other.ended and other.began <= self.ended
 
 

@@ -5,8 +5,6 @@ The programs in this package run in those environments; `tests.interop.clients.t
 their expected results.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

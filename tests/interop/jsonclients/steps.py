@@ -5,8 +5,6 @@ The argument holds the connection settings.  Each input line has a name for the 
 is followed by one output line with the steps' results.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Run the cases that the arguments select, print each that fails, and count them."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -1,7 +1,5 @@
 """An application that embeds a member, and records what the service's public interface does to it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import count
 from typing import Any
@@ -105,7 +103,7 @@ class Application:
     def _open_member(self) -> EtcdServer | None:
         try:
             return self.etcd.member
-        except (AssertionError, StoppedError):  # The service has no member.
+        except AssertionError, StoppedError:  # The service has no member.
             return None
 
     def _on_fatal(self, failure: Failure) -> None:

@@ -1,7 +1,5 @@
 """One case, from the set-up of its phase to the checks after a restart."""
 
-from __future__ import annotations
-
 import fcntl
 import gc
 import json

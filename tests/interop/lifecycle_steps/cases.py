@@ -1,7 +1,5 @@
 """The scenarios, phases and actions, and the records that a `Runner` exchanges with its worker process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """What a stopped member has left behind in its process."""
 
-from __future__ import annotations
-
 import os
 import stat
 import threading

@@ -1,7 +1,5 @@
 """The points at which an application can act: between reactor callbacks, and inside its own callbacks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs the cases of a scenario in a worker process, beside the member's peers."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

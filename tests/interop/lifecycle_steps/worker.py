@@ -5,8 +5,6 @@ It reads one `Case` per line of its input, and prints the `Outcome`.  It exits a
 because whatever that case has left open would disturb the next.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import json

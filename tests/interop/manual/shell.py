@@ -1,7 +1,5 @@
 """Runs the commands of the manual in a shell."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

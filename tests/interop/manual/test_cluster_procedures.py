@@ -4,8 +4,6 @@ The recommended cluster moves a member and replaces its CA as the manual says, w
 Each host is a directory, and 10.0.0.N is 127.0.0.N.  Shell functions stand in for systemd and for ``ssh``.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """The commands and programs in the README and under docs/ that no other test runs."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

@@ -1,7 +1,5 @@
 """The manual's shell procedures work as written."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The programs in ``examples`` work as documented."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

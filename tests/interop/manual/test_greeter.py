@@ -1,7 +1,5 @@
 """The example of a custom gRPC service, called by grpcio."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

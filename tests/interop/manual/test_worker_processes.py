@@ -127,7 +127,7 @@ class WebServer(Run):
         except HTTPError as error:
             self.case.assertEqual(503, error.code)
             return False
-        except (URLError, ConnectionResetError):  # not listening yet
+        except URLError, ConnectionResetError:  # not listening yet
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Importing members and snapshots from Go etcd, and exporting them back."""
 
-from __future__ import annotations
-
 import signal
 from itertools import count, takewhile
 from threading import Event, Thread

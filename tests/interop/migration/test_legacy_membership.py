@@ -1,7 +1,5 @@
 """Go etcd starts from a Raft snapshot whose v2 membership tree twistedetcd encoded."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crc32c import crc32c

@@ -1,7 +1,5 @@
 """The base class of the tests that evaluate the alert rules on real members' metrics."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.interop.clusters import ClusterCase

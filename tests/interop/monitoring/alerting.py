@@ -5,8 +5,6 @@ Two scrapes give each counter's rate and each gauge's value. promtool evaluates 
 continue in that way, so a test need not wait for a rule's duration.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

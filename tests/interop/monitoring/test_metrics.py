@@ -1,7 +1,5 @@
 """A busy cluster exports the metrics that etcd's alert rules and dashboards use."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterator
 from contextlib import contextmanager

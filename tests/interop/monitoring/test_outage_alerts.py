@@ -1,7 +1,5 @@
 """The alerts on symptoms fire on the metrics of real outages, and not on those of a healthy cluster."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

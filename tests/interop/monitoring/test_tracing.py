@@ -1,7 +1,5 @@
 """A member with ``--enable-distributed-tracing``, and a collector that speaks OTLP with grpcio."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

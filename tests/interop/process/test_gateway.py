@@ -1,7 +1,5 @@
 """The TCP gateway as a process: its systemd notifications, log and exit status."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

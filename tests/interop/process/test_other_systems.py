@@ -1,7 +1,5 @@
 """A member on a system such as macOS, simulated by removing Linux-only names from the standard library."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The member as a process: startup, startup errors, signals and exit statuses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Real members with ``--root-password-file`` never serve an anonymous client."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
@@ -47,7 +45,7 @@ def send_anonymous_requests(server: Server, done: Event) -> list[str]:
             response = http(server.port, "/v3/kv/range", '{"key": "aw==", "serializable": true}')
             if not response.startswith('{"code":14,'):  # UNAVAILABLE, as over gRPC
                 responses.append(f"JSON: {response}")
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             assert not is_last, "the member is ready"
         if is_last and {"gRPC", "JSON"} <= {response[:4] for response in responses}:
             return responses

@@ -1,7 +1,5 @@
 """An embedded member in a process whose wall clock jumps."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

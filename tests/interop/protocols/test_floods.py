@@ -5,8 +5,6 @@ tests/protocols/http2 checks the response to each flood without a network.  Here
 bounded number of frames on loopback, while another client puts and gets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

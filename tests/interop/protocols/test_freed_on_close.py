@@ -5,8 +5,6 @@ Collections are rare in a member, so a cycle keeps its buffers for a long time. 
 Twisted's transports own most of those buffers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The load generator h2load: another HTTP/2 implementation, with many streams at once."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """h2spec, an independent HTTP/2 conformance suite, if it is installed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import Any

@@ -1,7 +1,5 @@
 """Unauthorized peers are rejected, the reason is logged once, and the cluster is not disturbed."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The protocols on each supported reactor."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

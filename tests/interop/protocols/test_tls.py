@@ -1,7 +1,5 @@
 """Client TLS with etcdctl, grpcio and Python's ssl module."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

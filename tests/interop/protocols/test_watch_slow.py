@@ -1,7 +1,5 @@
 """Watchers that stop reading use little memory, delay no other client, and miss nothing silently."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

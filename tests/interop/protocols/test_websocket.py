@@ -1,7 +1,5 @@
 """The JSON API over WebSocket, with and without TLS."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

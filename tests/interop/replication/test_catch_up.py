@@ -1,7 +1,5 @@
 """A member that is far behind, or has nothing, catches up by a snapshot while clients write."""
 
-from __future__ import annotations
-
 import os
 
 import grpc  # type: ignore[import-untyped]

@@ -1,7 +1,5 @@
 """Clusters whose members are killed, paused, restarted and replaced under load lose nothing."""
 
-from __future__ import annotations
-
 import os
 from time import sleep
 

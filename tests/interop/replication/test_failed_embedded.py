@@ -78,7 +78,7 @@ class FailedMemberMixin:
                 key = f"load/{next(numbers)}"
                 try:
                     put(key)
-                except (EtcdError, subprocess.CalledProcessError):
+                except EtcdError, subprocess.CalledProcessError:
                     continue  # The write was in flight.
                 acknowledged.add(key.encode())
 

@@ -1,7 +1,5 @@
 """Three members in one process, on real disks and in real time; only the network between is in memory."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Members are added, promoted and removed as in etcd; one that does not belong to the cluster exits."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Under partitions and network delays, the majority keeps serving and no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import time
 
 import grpc  # type: ignore[import-untyped]

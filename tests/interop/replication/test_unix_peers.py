@@ -1,7 +1,5 @@
 """Clusters whose peer URLs are Unix sockets, with and without TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import socket

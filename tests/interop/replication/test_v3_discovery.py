@@ -1,7 +1,5 @@
 """Initial members find each other through a discovery service: Go etcd or twistedetcd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from signal import SIGTERM
 

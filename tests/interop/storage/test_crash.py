@@ -1,7 +1,5 @@
 """A member that is killed repeatedly under load neither loses nor repeats a write."""
 
-from __future__ import annotations
-
 from random import Random
 from signal import SIGKILL, SIGTERM
 from threading import Condition, Thread

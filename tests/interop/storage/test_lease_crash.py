@@ -1,7 +1,5 @@
 """A member is killed while clients hold leases: each expires, none early, and no key outlives its lease."""
 
-from __future__ import annotations
-
 import time
 from random import Random
 from signal import SIGKILL

@@ -1,7 +1,5 @@
 """Clusters with backend, WAL and applier plugins."""
 
-from __future__ import annotations
-
 from signal import SIGKILL
 
 import grpc  # type: ignore[import-untyped]

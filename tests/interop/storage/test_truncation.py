@@ -1,7 +1,5 @@
 """A real member's WAL is truncated or corrupted: a torn tail is dropped, and corruption is refused."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from signal import SIGKILL, SIGTERM
-from typing import TypeVar
 
 import grpc
 
@@ -21,10 +20,8 @@ from twistedetcd.pb import rpc_pb2 as pb
 
 RETRY_SECONDS = 0.2
 
-_Result = TypeVar("_Result")
 
-
-def retry(description: str, step: Callable[[], _Result], seconds_max: float = HANG_SECONDS) -> _Result:
+def retry[Result](description: str, step: Callable[[], Result], seconds_max: float = HANG_SECONDS) -> Result:
     """Return the result of a step, which may fail only while the cluster recovers from its last fault."""
     limit = time.monotonic() + seconds_max
     while True:

@@ -1,7 +1,5 @@
 """Fixtures for gRPC tests: a server connection without a socket, and a hand-written client."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """How gRPC connections close: connection loss, handler bugs, protocol errors and draining."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.error import ConnectionDone

@@ -1,7 +1,5 @@
 """Call counters, by label and status."""
 
-from __future__ import annotations
-
 from tests.protocols.client import START, data, headers, message, request, reset
 from tests.protocols.grpc.grpccase import ECHO, REFUSE, STREAM, WAIT, Case
 from twistedetcd.errors import Code

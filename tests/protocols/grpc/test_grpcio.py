@@ -1,7 +1,5 @@
 """The gRPC server against grpcio, the reference client, over real sockets and with a test service."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Functions and async generators as gRPC methods, with plain text as the message format."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

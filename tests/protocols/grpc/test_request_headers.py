@@ -1,7 +1,5 @@
 """Parsing of gRPC request headers and metadata, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote_to_bytes
 
 from hypothesis import strategies as st

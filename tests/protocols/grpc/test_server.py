@@ -1,7 +1,5 @@
 """The gRPC server state machine, with grpc-go's status codes and messages."""
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from typing import Any

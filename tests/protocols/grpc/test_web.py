@@ -1,7 +1,5 @@
 """Non-gRPC requests over HTTP/2 are served by the HTTP/1.1 site, within the same limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.error import ConnectionDone

@@ -1,7 +1,5 @@
 """The HTTP/1.1 client and its size and time limits."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No timer closes an idle or slow HTTP/1.1 connection; its port does, at its limits."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

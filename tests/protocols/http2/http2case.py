@@ -1,7 +1,5 @@
 """Fixtures for HTTP/2 tests: an established connection, and assertions for connection and stream errors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

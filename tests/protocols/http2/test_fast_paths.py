@@ -1,7 +1,5 @@
 """The HTTP/2 parser under arbitrary input and chunking, on its fast and general paths."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -5,8 +5,6 @@ Each attack is named by its CVE where it has one.  The limits are per connection
 connection ends, and that slightly less traffic, or the same traffic at a lower rate, is served.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """HPACK: the examples of RFC 7541, malformed blocks, and agreement with the hpack library."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hpack

@@ -1,7 +1,5 @@
 """Keepalive: client ping rate enforcement, server pings, and limits on connection age and idle time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import ISSLTransport

@@ -1,7 +1,5 @@
 """The HTTP/2 server connection: settings, requests, streams and shutdown."""
 
-from __future__ import annotations
-
 import struct
 
 import hpack

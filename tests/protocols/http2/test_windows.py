@@ -1,7 +1,5 @@
 """HTTP/2 flow control in both directions (RFC 9113, 5.2 and 6.9)."""
 
-from __future__ import annotations
-
 from tests.protocols.client import (
     Frame,
     Responses,

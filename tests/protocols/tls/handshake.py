@@ -1,7 +1,5 @@
 """Fixtures that run both sides of a TLS connection in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.address import IPv4Address

@@ -1,7 +1,5 @@
 """Base class for tests of TLS settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A peer's certificate must list its source address, or a name that resolves to or from it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from unittest import mock
 

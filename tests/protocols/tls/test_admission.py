@@ -1,7 +1,5 @@
 """No data is delivered until the asynchronous certificate check has finished."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The OpenSSL callbacks work where memory may not be both writable and executable."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """TLS contexts: certificate verification in both directions, error messages, and reloading of files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Failed handshakes are reported and do not affect the port's other connections."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

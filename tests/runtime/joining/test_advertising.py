@@ -1,7 +1,5 @@
 """The peer URL of a member that listens on all interfaces and has no advertised address configured."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase

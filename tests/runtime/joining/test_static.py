@@ -1,7 +1,5 @@
 """What a new member requests from its peers before its first start."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from random import Random

@@ -1,7 +1,5 @@
 """A member that is stopped while it waits for its peers does not start."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Any

@@ -1,7 +1,5 @@
 """Silent, slow or broken peers delay neither a bootstrap nor a join for long."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any

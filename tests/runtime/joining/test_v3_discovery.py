@@ -1,7 +1,5 @@
 """Initial members find each other through v3 discovery, against an in-memory discovery service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """Client URLs with port 0."""
 
-from __future__ import annotations
-
 import socket
 
 from twisted.trial.unittest import SynchronousTestCase

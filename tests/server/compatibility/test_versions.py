@@ -1,7 +1,5 @@
 """Negotiation of the cluster version."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """The order in which a member of three saves, applies, responds to clients and sends to its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A snapshot that arrives while the raft node is saving or applying."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

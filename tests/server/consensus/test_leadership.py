@@ -1,7 +1,5 @@
 """Elections are counted, and logged with the same messages as in etcd's raft."""
 
-from __future__ import annotations
-
 from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 

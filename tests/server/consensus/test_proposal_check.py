@@ -1,7 +1,5 @@
 """Validation of the proposals that other members forward."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.apply import request as kinds

@@ -1,7 +1,5 @@
 """A linearizable read sees every write that was acknowledged before it arrived, or fails."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

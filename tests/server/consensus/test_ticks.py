@@ -1,7 +1,5 @@
 """Scheduling of raft ticks."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Early election after the leader's process exits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """How long a member that has just started waits for a leader."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

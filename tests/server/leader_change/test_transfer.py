@@ -1,7 +1,5 @@
 """Leadership transfer."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 

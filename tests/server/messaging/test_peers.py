@@ -1,7 +1,5 @@
 """Raft messages, snapshots and peer RPCs exchanged with the other members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Publication of a member's name and client URLs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Logging of slow requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import formatEvent

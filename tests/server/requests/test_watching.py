@@ -1,7 +1,5 @@
 """Watch events are delivered when their entries are applied, or in later reactor turns."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.watch_harness import Receiver

@@ -1,7 +1,5 @@
 """When automatic compaction runs, and at which revision."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Batches are committed to the backend one at a time, atomically, and with their consistent index."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The order of compactions, and the waits for their end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Creation and reception of database snapshots, also during an installation."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import groupby
 from random import Random

@@ -1,7 +1,5 @@
 """Clock drift between members causes a warning, and has no other effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

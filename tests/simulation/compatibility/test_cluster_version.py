@@ -1,7 +1,5 @@
 """The etcd version that members advertise follows their cluster, and rises only on request."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.simulation.auto_scenario import AutoScenario

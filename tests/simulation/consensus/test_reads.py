@@ -1,7 +1,5 @@
 """Acknowledged writes and linearizable reads in simulated clusters."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

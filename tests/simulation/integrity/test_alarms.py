@@ -1,7 +1,5 @@
 """Quotas, alarms and corruption checks in simulated clusters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

@@ -1,7 +1,5 @@
 """Leases, and for compactions during snapshot installation, in simulated clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

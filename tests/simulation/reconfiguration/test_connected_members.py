@@ -1,7 +1,5 @@
 """Membership changes and leadership transfers depend on which peers are connected right now."""
 
-from __future__ import annotations
-
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN
 from twistedetcd.errors import ConnectionLostError, LeaderFailedError, TimeoutError

@@ -1,7 +1,5 @@
 """Membership changes in simulated clusters."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

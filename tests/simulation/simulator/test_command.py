@@ -1,7 +1,5 @@
 """``python -m twistedetcd.testing.simulate``."""
 
-from __future__ import annotations
-
 import io
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import replace

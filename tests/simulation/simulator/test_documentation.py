@@ -1,7 +1,5 @@
 """The examples in docs/internals/simulation.md run as written."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

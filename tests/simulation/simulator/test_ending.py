@@ -1,7 +1,5 @@
 """The final read of a member's history works while the cluster still compacts."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, succeed
 
 from tests.simulation.scenario import ClusterScenario

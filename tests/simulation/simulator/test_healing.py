@@ -1,7 +1,5 @@
 """No simulated fault outlasts the healing, because the checks that follow it assume a healthy cluster."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.scenario import ClusterScenario

@@ -1,7 +1,5 @@
 """Simulated machines reproduce the faults of real ones."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from tests.simulation.restore_scenario import RestoreScenario

@@ -1,7 +1,5 @@
 """A restarted member serves clients only after it has the writes that were acknowledged before it started."""
 
-from __future__ import annotations
-
 from twisted.internet.task import deferLater
 
 from tests.simulation.members import MembershipScenario

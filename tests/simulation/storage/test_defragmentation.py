@@ -1,7 +1,5 @@
 """Defragmentation of a member of a busy cluster."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -1,7 +1,5 @@
 """Helpers for the checker tests: valid histories, and mutations that inject a single violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import lru_cache

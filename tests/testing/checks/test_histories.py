@@ -1,7 +1,5 @@
 """Histories from a correct cluster pass every check."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.testing.checks.mutations import SEEDS, world

@@ -1,7 +1,5 @@
 """Detection of early, late and partial lease expiry, and of locks with two holders."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every kind of linearizability violation is detected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

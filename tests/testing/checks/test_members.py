@@ -1,7 +1,5 @@
 """Detection of lost or divergent data on members, and classification of errors."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.testing.checks.mutations import Case, MutationCase, copy_of, first, put_event, replace_record

@@ -1,7 +1,5 @@
 """The reference model agrees with the real store."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

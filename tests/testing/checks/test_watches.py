@@ -1,7 +1,5 @@
 """Every kind of watch guarantee violation is detected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -5,8 +5,6 @@ One model executes each call at a single point between request and response, and
 its history.  Responses may be late or lost, and an abandoned call may take effect much later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 from random import Random

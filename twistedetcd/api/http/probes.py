@@ -4,8 +4,6 @@ The health endpoints ``/health``, ``/livez`` and ``/readyz``.
 To add a check, register it in `CHECKS` under the name to report; `probes` assigns checks to endpoints.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The Inspect RPCs that report on all members. They use peer RPCs, so one client endpoint is enough."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Inspect RPCs on the key-value store. They are linearizable and omit keys the caller may not read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Traffic counters by client host and user."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from heapq import nlargest
 

@@ -4,12 +4,10 @@ Call wrappers for interceptors that measure or record calls.
 Responses are sent from the apply loop, so an exception in an interceptor must not propagate to the sender.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partialmethod
-from typing import Any, TypeAlias
+from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.interfaces import IReactorTime
@@ -21,7 +19,7 @@ from twistedetcd.util.logger import Logger
 
 _log = Logger()
 
-CompletionCallback: TypeAlias = Callable[[Code, bytes], None]
+type CompletionCallback = Callable[[Code, bytes], None]
 """Called once when a call ends, with its status and, if unary, the start of its response."""
 
 

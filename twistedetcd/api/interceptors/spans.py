@@ -4,8 +4,6 @@ Exports spans to an OpenTelemetry collector with OTLP over gRPC.
 The SDK's processor and exporter are not used: they log through `logging` and can delay shutdown by 30 s.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence

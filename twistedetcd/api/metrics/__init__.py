@@ -4,8 +4,6 @@ Prometheus metrics with etcd's names and labels, on which dashboards and alerts 
 Components keep only cheap counters. All other work happens at scrape time, never on the request path.
 """
 
-from __future__ import annotations
-
 from twistedetcd.api.metrics.registry import CONTENT_TYPE, MemberCollector, Metrics
 
 __all__ = ["CONTENT_TYPE", "MemberCollector", "Metrics"]

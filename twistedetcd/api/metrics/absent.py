@@ -4,8 +4,6 @@ Always-zero metrics that keep etcd dashboards working.
 They cover etcd's gRPC proxy, v2 store, bbolt commit phases, separate index compaction and watch send loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric

@@ -1,7 +1,5 @@
 """The metrics of continuous backups, exported only with ``--backup-to``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Metrics of clients' gRPC calls, under the names of grpc-go's middleware."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The metric of certificate expiry, exported only with TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from prometheus_client.core import Metric

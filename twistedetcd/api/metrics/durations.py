@@ -1,7 +1,5 @@
 """Per-method latency histograms for ``--metrics=extensive``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

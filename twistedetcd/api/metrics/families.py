@@ -1,7 +1,5 @@
 """Builders of Prometheus metric families."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The metrics of the log buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric

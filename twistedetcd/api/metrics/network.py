@@ -1,7 +1,5 @@
 """Metrics of peer connections and snapshot transfers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from prometheus_client.core import Metric

@@ -1,7 +1,5 @@
 """Process metrics that prometheus_client does not provide."""
 
-from __future__ import annotations
-
 import platform
 import resource
 from collections.abc import Iterator

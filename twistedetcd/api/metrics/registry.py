@@ -1,7 +1,5 @@
 """A member's Prometheus collector and registry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from prometheus_client import CollectorRegistry, ProcessCollector

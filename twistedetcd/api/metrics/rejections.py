@@ -1,7 +1,5 @@
 """The metric of the clients that are turned away before they make a call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric

@@ -1,7 +1,5 @@
 """The request latency histogram of etcd 3.7."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric

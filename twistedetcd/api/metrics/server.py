@@ -1,7 +1,5 @@
 """Metrics of Raft, requests, leases and watches."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from prometheus_client.core import Metric

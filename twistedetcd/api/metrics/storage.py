@@ -1,7 +1,5 @@
 """Metrics of the MVCC store, backend, WAL and snapshots."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

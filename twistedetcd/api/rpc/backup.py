@@ -1,7 +1,5 @@
 """The Backup service, with which an operator takes a snapshot outside the schedule."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred

@@ -4,8 +4,6 @@ Checks key-value requests before they are proposed or read (upstream's api/v3rpc
 The order of the checks is part of the API: a request with two faults is refused for the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.apply.request import PlainPut, Put

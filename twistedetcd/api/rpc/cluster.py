@@ -1,7 +1,5 @@
 """etcdserverpb.Cluster: lists and changes the members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """gRPC's own health service, grpc.health.v1.Health."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twistedetcd.api.calls import build_unary_method, is_remote

@@ -1,7 +1,5 @@
 """The LeaseKeepAlive stream."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from google.protobuf.message import DecodeError

@@ -1,7 +1,5 @@
 """RangeStream: streams a range at one revision, in chunks of bounded size."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -5,8 +5,6 @@ The guard that enforces each gRPC method's row in `twistedetcd.pb.rpcs`.
 in-process client share the resulting table.
 """
 
-from __future__ import annotations
-
 from twistedetcd.api.calls import check_call_metadata, fail_with_etcd_error, reject_on_learner
 from twistedetcd.api.security.access import Access, CallAuthorizer
 from twistedetcd.errors import EtcdError

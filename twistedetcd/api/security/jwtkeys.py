@@ -1,7 +1,5 @@
 """Loads the keys named by ``--auth-token``, and signs and verifies JSON Web Tokens with them."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

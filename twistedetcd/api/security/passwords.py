@@ -8,8 +8,6 @@ before its deadline. Checking those would use all the CPU time and let no client
 with ``too many requests`` and the status ``UNAVAILABLE``. A login that can still succeed is checked instead.
 """
 
-from __future__ import annotations
-
 import secrets
 import string
 from collections.abc import Callable

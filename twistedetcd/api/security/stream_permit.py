@@ -7,8 +7,6 @@ again disturbs no idle watch.  A member applies a change before any later write,
 snapshot, so a value that was written after the change is never delivered under the earlier permissions.
 """
 
-from __future__ import annotations
-
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.apply.permissions import READ
 from twistedetcd.auth.store import ANONYMOUS, AuthStore, Caller

@@ -4,8 +4,6 @@ Reads a file of age keys.  No error quotes its content.
 The file needs secret keys, because a member reads its backup too.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import stat

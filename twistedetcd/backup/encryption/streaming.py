@@ -5,8 +5,6 @@ The function runs in a thread of its own, which does no I/O.  That is deliberate
 its input as a decryption error, and ignores an error of its last write.
 """
 
-from __future__ import annotations
-
 import atexit
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -42,7 +40,7 @@ class ChunkReader(RawIOBase):
         return size
 
 
-def stream_through(copy: CopyFunction, source: Iterable[bytes]) -> Generator[bytes, None, None]:
+def stream_through(copy: CopyFunction, source: Iterable[bytes]) -> Generator[bytes]:
     """Yield what ``copy`` writes when it reads ``source``, and raise the errors of either unchanged."""
     chunks = filter(None, source)
     first, second = next(chunks, b""), next(chunks, b"")

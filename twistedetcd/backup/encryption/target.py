@@ -1,7 +1,5 @@
 """The layer around a ``Target`` that encrypts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial

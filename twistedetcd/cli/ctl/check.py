@@ -1,7 +1,5 @@
 """The ``check`` commands: load tests with the workloads and pass criteria of ``etcdctl``."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The command registry of ``twistedetcdctl``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Endpoint discovery through DNS SRV records."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

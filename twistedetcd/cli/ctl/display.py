@@ -1,7 +1,5 @@
 """Printing of responses in the ``etcdctl`` output format selected by ``--write-out``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice

@@ -5,8 +5,6 @@ A report on "the cluster" comes from any one endpoint.  Members of two static cl
 other, so neither can notice that clients are given the addresses of both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

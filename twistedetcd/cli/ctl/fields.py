@@ -1,7 +1,5 @@
 """The ``fields`` output format: responses as ``"Name" : value`` lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

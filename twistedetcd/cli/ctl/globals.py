@@ -1,7 +1,5 @@
 """The global flags and their ``ETCDCTL_*`` environment variables."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime

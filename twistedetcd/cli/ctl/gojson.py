@@ -5,8 +5,6 @@ This is not the protobuf JSON mapping: fields keep their ``.proto`` names, integ
 values are omitted.  The Go client has its own structs for lease and watch responses, reproduced here.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence

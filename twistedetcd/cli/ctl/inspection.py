@@ -1,7 +1,5 @@
 """The read-only commands that etcdctl lacks: ``history``, ``diff``, ``dump``, ``du`` and ``top``."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator
@@ -71,7 +69,7 @@ class _HistoryPrinter:
                 for width, *column in zip(self._widths, *rows, strict=True)
             ]
             self._invocation.output.write_lines(
-                "  ".join(map(str.ljust, row, self._widths)).rstrip() for row in rows
+                "  ".join(map(str.ljust, row, self._widths, strict=True)).rstrip() for row in rows
             )
         self.count += len(changes)
 

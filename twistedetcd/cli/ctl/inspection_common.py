@@ -1,7 +1,5 @@
 """The arguments and output that the inspection and revert commands share."""
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64encode
@@ -135,7 +133,7 @@ def format_table_or_columns(
         return
     widths = [min(max(map(len, column)), 60) for column in zip(*cells, strict=True)]
     for row in cells:
-        yield "  ".join(map(str.ljust, row, widths)).rstrip()
+        yield "  ".join(map(str.ljust, row, widths, strict=True)).rstrip()
 
 
 def diff_as_json(differences: list[Difference]) -> Iterator[dict[str, Any]]:

@@ -1,7 +1,5 @@
 """Standard input, and password prompts."""
 
-from __future__ import annotations
-
 import os
 import sys
 

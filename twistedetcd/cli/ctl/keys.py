@@ -1,7 +1,5 @@
 """The key-value commands: ``get``, ``put``, ``del`` and ``compaction``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ gRPC's health service is open to every caller, here as in etcd, and a member wit
 stream that requires one.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 from typing import NamedTuple, NoReturn
 

@@ -1,7 +1,5 @@
 """The ``lease`` commands: grant, revoke, timetolive, list and keep-alive."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twistedetcd.cli.commands import Command

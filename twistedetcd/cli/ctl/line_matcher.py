@@ -1,7 +1,5 @@
 """Compares two texts by line, in time that is linear in their size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from difflib import Match, SequenceMatcher
 from itertools import accumulate, takewhile

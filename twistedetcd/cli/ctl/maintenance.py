@@ -1,7 +1,5 @@
 """The maintenance commands: ``alarm``, ``downgrade`` and ``snapshot``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack

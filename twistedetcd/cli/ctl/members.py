@@ -1,7 +1,5 @@
 """The membership commands: ``member`` and ``move-leader``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.cli.commands import Command

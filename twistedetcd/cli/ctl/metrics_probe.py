@@ -1,7 +1,5 @@
 """Reads a member's metrics, which reveal more about its program than the gRPC API does."""
 
-from __future__ import annotations
-
 from http.client import HTTPException
 from typing import Any
 

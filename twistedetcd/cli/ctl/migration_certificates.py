@@ -5,8 +5,6 @@ Each verdict comes from a real handshake, so the rules are exactly a member's.  
 visible, and ``--cacert`` stands in for them.  A chain from another CA is verified as far as it is presented.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -158,6 +156,6 @@ def _is_issued_by(certificate: Certificate, ca: Certificate) -> bool:
         return True  # only the name is known, so let the handshake decide
     try:
         issued.verify_directly_issued_by(issuer)
-    except (InvalidSignature, ValueError, TypeError, UnsupportedAlgorithm):
+    except InvalidSignature, ValueError, TypeError, UnsupportedAlgorithm:
         return False
     return True

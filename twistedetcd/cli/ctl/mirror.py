@@ -1,7 +1,5 @@
 """The ``make-mirror`` command: continuous replication of keys to another cluster."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ A transaction is repeated only if it was certainly not applied.  One whose outco
 its way, and could then undo the writes that follow its repetition.  So that failure ends the command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
 

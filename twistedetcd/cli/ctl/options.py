@@ -1,7 +1,5 @@
 """The ``options`` command of etcdctl 3.7."""
 
-from __future__ import annotations
-
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
 from twistedetcd.cli.ctl.invocation import Invocation

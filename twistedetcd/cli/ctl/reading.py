@@ -1,7 +1,5 @@
 """The tokenizer for input lines of ``txn`` and ``watch -i``."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -6,8 +6,6 @@ came from, so this process may hold the only copy of the remaining values.  A me
 failing any write, and the process can be killed at any moment, so it saves them before the first write.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ``role`` commands, which manage roles and their key permissions."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The ``txn`` command, which reads a transaction from stdin and executes it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

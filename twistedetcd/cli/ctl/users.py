@@ -1,7 +1,5 @@
 """The ``user`` and ``auth`` commands, which manage accounts and authentication."""
 
-from __future__ import annotations
-
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keyboard import ask_new_password, read_word_from_stdin

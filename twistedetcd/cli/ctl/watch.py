@@ -1,7 +1,5 @@
 """The ``watch`` command, which prints key changes as they happen."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import count

@@ -1,7 +1,5 @@
 """Stops the reactor of a standalone process, and sets the exit status."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

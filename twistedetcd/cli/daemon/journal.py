@@ -1,7 +1,5 @@
 """Priorities for the lines that go to systemd's journal; see systemd.exec(5) and sd-daemon(3)."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any, Final
@@ -13,7 +11,7 @@ def is_journal(stream: Any) -> bool:
     """Return whether a stream is the journal's.  A redirected child also inherits ``JOURNAL_STREAM``."""
     try:
         status = os.fstat(stream.fileno())
-    except (AttributeError, OSError):  # a file that rotates, or a stream in memory
+    except AttributeError, OSError:  # a file that rotates, or a stream in memory
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

@@ -1,7 +1,5 @@
 """Opens the log outputs of a standalone process, and keeps them from blocking the reactor."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Log observers: etcd's JSON and console formats, the ``--log-level`` filter, and buffered outputs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -59,7 +57,7 @@ class BufferedLogOutput:
         self.is_journal = is_journal(out)
         try:
             self.buffer = LogBuffer(name, partial(write_all, out.fileno()))
-        except (AttributeError, OSError):  # a file that rotates, or a stream in memory
+        except AttributeError, OSError:  # a file that rotates, or a stream in memory
             self.buffer = LogBuffer(name, self._write_lines)
 
     def _write_lines(self, lines: Sequence[bytes]) -> None:

@@ -6,8 +6,6 @@ keepalives.  The first keepalive starts systemd's timer, in any state of the uni
 systemd regards the service as started, or after STOPPING=1.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

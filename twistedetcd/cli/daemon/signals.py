@@ -1,7 +1,5 @@
 """Makes a standalone process respond to signals as etcd does."""
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import signal

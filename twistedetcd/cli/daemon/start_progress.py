@@ -7,8 +7,6 @@ process's resource usage instead of each step reporting.  A member that waits fo
 disk uses next to nothing, and times out as etcd does.
 """
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Callable
 from typing import NamedTuple

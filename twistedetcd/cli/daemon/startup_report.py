@@ -1,7 +1,5 @@
 """Reports the outcome of a daemon's startup to the ``twistd`` command that waits in the foreground."""
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping
 from contextlib import suppress
 from typing import Any

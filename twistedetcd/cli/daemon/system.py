@@ -1,7 +1,5 @@
 """Operating system settings of a standalone process: its name, reactor, clock and file descriptor limit."""
 
-from __future__ import annotations
-
 import os
 import resource
 import select

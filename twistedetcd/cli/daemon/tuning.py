@@ -1,7 +1,5 @@
 """Interpreter settings of a standalone process: its allocator, garbage collector and JIT compiler."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ the thread that waits for the disk returns. So another thread shuts the connecti
 resumes if the disk does.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from threading import Event, Thread

@@ -1,7 +1,5 @@
 """A parsed command line, and the flags that handlers as well as commands refer to."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Chooses the timelines from which ``backup restore`` takes a point."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twistedetcd.backup.coverage import Coverage

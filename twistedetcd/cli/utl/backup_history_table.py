@@ -1,7 +1,5 @@
 """The part of ``backup list`` that compares the histories, and gives the commands that choose one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

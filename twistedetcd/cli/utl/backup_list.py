@@ -1,7 +1,5 @@
 """``backup list``: the restorable ranges, and which timeline to restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple

@@ -5,8 +5,6 @@ The rule is that of ``restore_decision``.  A member applies it to the cluster wi
 The commands have neither, so they apply it once for each token and list of seeds that the source records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Chooses how far a restore or a recovery raises the revision.
 Clients compare revisions to resume watches and to fence locks, so a revision must never be issued twice.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twistedetcd.backup.restore_decision import REVISION_BUMP

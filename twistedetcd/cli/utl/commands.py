@@ -1,7 +1,5 @@
 """The commands of ``twistedetcdutl`` and their flags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pkgutil import resolve_name
 from typing import Any

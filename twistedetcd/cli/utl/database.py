@@ -5,8 +5,6 @@ Reading a member's store needs its plugins, and so Twisted, which takes most of 
 This module therefore imports neither; `twistedetcd.cli.utl.stores` opens every kind of database.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager

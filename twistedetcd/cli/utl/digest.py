@@ -1,7 +1,5 @@
 """The SHA-256 digest at the end of a snapshot file."""
 
-from __future__ import annotations
-
 import os
 from hashlib import sha256
 

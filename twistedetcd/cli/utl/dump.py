@@ -1,7 +1,5 @@
 """``twistedetcdutl dump``: the keys of a snapshot, in the format of ``twistedetcdctl dump``."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The CORRUPT alarm with which a live import blocks the writes of its source."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 

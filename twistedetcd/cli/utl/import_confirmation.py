@@ -1,7 +1,5 @@
 """Reads the operator's consent to the cutover of a live import."""
 
-from __future__ import annotations
-
 import os
 from select import select
 from typing import TextIO

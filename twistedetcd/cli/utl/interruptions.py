@@ -1,7 +1,5 @@
 """Lets a command clean up, or finish its changes, when a signal asks it to stop."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 from contextvars import ContextVar

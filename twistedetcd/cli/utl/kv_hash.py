@@ -1,7 +1,5 @@
 """The hash of a database's key history, which ``hashkv`` reports."""
 
-from __future__ import annotations
-
 from twistedetcd.cli.utl.database import OpenedDatabase
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.mvcc.store import Store

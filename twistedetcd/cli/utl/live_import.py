@@ -6,8 +6,6 @@ source.  Users, alarms and the storage version come from the snapshot.  Leases a
 not appear in watch events and are fetched at the end.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

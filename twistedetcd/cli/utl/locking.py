@@ -1,7 +1,5 @@
 """Keeps members and other commands out of the data directories that a command is about to change."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """The console script ``twistedetcdutl``."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

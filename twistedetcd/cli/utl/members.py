@@ -1,7 +1,5 @@
 """Writes the backend, WAL and snapshot of a new member, or opens those of a stopped one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace

@@ -16,8 +16,6 @@ Symbolic links are followed.  The command keeps Linux's ``CAP_DAC_READ_SEARCH``,
 files.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """Writes results as ``etcdutl`` does, in one of its formats."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING

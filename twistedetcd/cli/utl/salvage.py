@@ -1,7 +1,5 @@
 """``twistedetcdutl dump --salvage``: what is left of a damaged store."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack

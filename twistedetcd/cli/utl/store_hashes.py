@@ -1,7 +1,5 @@
 """The hashes by which a restore or a backup check compares two stores."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from twistedetcd.cli.utl.database import OpenedDatabase

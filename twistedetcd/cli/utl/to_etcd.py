@@ -7,8 +7,6 @@ etcd also applies some transactions differently, so committed entries are applie
 must stay in the WAL, because the leader may count on them; the conversion is refused if one would harm etcd.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -171,5 +169,5 @@ def _etcd_can_apply_entry(entry: Entry) -> bool:
         return is_encoded_by_go_etcd(data) or (
             decode(data).kind != APPLIERS_SET and canonicalize_entry(data) == data
         )
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return False

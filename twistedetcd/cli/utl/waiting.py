@@ -1,11 +1,8 @@
 """``--timeout``: waiting for another process to release a database."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from math import inf
-from typing import TypeVar
 
 from twistedetcd.errors import MemberError
 
@@ -13,12 +10,10 @@ COMMANDS_THAT_WAIT = ("defrag", "hashkv", "migrate")
 """The commands that wait in etcdutl.  Each takes its lock before any change, so it can be repeated."""
 RETRY_SECONDS = 0.1
 
-_Result = TypeVar("_Result")
 
-
-def retry_while_locked(
-    run: Callable[[], _Result], timeout_seconds: float, print_notice: Callable[[str], None]
-) -> _Result:
+def retry_while_locked[Result](
+    run: Callable[[], Result], timeout_seconds: float, print_notice: Callable[[str], None]
+) -> Result:
     """
     Return the result of ``run``, calling it again while it fails because a file is locked.
 

@@ -1,7 +1,5 @@
 """Replaces a stopped member's WAL with a copy, which may be of another type."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shlex
@@ -82,7 +80,7 @@ def _has_unfinished_compaction(directory: StoreDirectory, location: StoreLocatio
     try:
         with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
             return view.get(META, SCHEDULED_COMPACTION_KEY) != view.get(META, FINISHED_COMPACTION_KEY)
-    except (ConfigError, MemberError):  # A WAL can be converted without its store, which the start examines.
+    except ConfigError, MemberError:  # A WAL can be converted without its store, which the start examines.
         return False
 
 

@@ -1,7 +1,5 @@
 """Applies the entries of a stopped member's WAL to its store, and records a raft snapshot after them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.backup.replay import PluginLoader, ReplayStateMachine

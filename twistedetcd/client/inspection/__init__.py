@@ -1,7 +1,5 @@
 """The client's methods for key history, reverting, space usage and client load."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred

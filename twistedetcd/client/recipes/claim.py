@@ -10,8 +10,6 @@ That key is deleted in one of four ways:
 - The claim is withdrawn, and nothing is counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

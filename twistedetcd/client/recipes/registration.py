@@ -1,7 +1,5 @@
 """A key that exists for as long as its process runs, and is restored after a lost lease or a deletion."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -115,7 +113,7 @@ class Registration:
         self.value, self._is_update_pending = value, True
         try:
             is_stored = await lease.during(self._write_if_own(value, lease.id))
-        except (SessionExpiredError, LeaseNotFoundError):
+        except SessionExpiredError, LeaseNotFoundError:
             if client._is_closing or client.channel.closed:
                 raise closed_channel_error(client.channel)  # noqa: B904 (it has its own cause)
             return False
@@ -150,7 +148,7 @@ class Registration:
                 if self.lease.is_over:
                     self.lease = await client.lease(ttl_seconds)
                 await self.lease.during(self._restore_and_wait_for_change())
-            except (SessionExpiredError, LeaseNotFoundError):
+            except SessionExpiredError, LeaseNotFoundError:
                 self.lease.stop()
             except EtcdError as error:
                 if self._should_stop():

@@ -1,7 +1,5 @@
 """An idle consumer's place in the line of a work queue, which a polling worker keeps between its takes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

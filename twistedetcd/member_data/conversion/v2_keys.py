@@ -1,7 +1,5 @@
 """Finds the keys of etcd's v2 API, which live only in its raft snapshot and WAL and cannot be migrated."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any

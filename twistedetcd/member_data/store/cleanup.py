@@ -4,8 +4,6 @@ Removes the stores that are no longer active.
 A store is removed only once its replacement is durable, or the active store is known to match the WAL.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

@@ -7,8 +7,6 @@ unless an earlier release created the directory: its file is always ``member/sna
 etcd's database.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

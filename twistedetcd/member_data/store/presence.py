@@ -1,7 +1,5 @@
 """Finds out that a store is gone before a backend is asked to open it, which would create an empty one."""
 
-from __future__ import annotations
-
 import os
 
 from twistedetcd.backends.berkeleydb import BERKELEYDB_FILE_NAME

@@ -1,7 +1,5 @@
 """Opens the store of a stopped member without write access to its directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Logs that a peer's connections open and close, with etcd's messages but without repeating them."""
 
-from __future__ import annotations
-
 from twistedetcd.peers.native.connection import PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.util.log_events import log_event, routine
 from twistedetcd.util.log_limit import LogLimiter

@@ -6,8 +6,6 @@ acknowledges once the snapshot is durable.  Raft restarts an interrupted transfe
 the database has changed in the meantime.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any

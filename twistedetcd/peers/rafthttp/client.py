@@ -1,7 +1,5 @@
 """Outbound HTTP connections to peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from types import MappingProxyType

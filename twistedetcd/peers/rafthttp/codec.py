@@ -1,7 +1,5 @@
 """Encoders and incremental decoders for etcd's two message streams and its snapshot requests."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """The HTTP headers with which members identify themselves, and their validation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple

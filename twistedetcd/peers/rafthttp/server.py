@@ -1,7 +1,5 @@
 """Inbound HTTP connections from peers.  Unlike `twisted.web`, they pass on a request body as it arrives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from http import HTTPStatus
 from math import inf

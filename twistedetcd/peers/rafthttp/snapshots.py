@@ -4,8 +4,6 @@ Database snapshot transfers: one POST whose body is the Raft message followed by
 The body has no length or checksum.  HTTP framing reveals truncation, and the sink verifies the file.
 """
 
-from __future__ import annotations
-
 import h11
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.interfaces import IReactorTime

@@ -1,7 +1,5 @@
 """Gzip compression and decompression of messages, with size limits."""
 
-from __future__ import annotations
-
 import zlib
 
 from twistedetcd.errors import Code

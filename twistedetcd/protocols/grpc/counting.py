@@ -4,8 +4,6 @@ gRPC call counters for metrics.
 A successful unary call costs one increment: OK calls are derived as started minus failed minus in flight.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from typing import TYPE_CHECKING, NamedTuple

@@ -4,8 +4,6 @@ Convenience adapters that build gRPC methods from functions and async generators
 The etcd services use `Method` directly, to avoid a Deferred per call.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """gRPC header encoding (PROTOCOL-HTTP2.md), with grpc-go's error messages."""
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode, b64encode

@@ -5,8 +5,6 @@ The order of the checks, the codes, the HTTP statuses and the texts are grpc-go'
 clients were written against.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -7,11 +7,9 @@ A connection refuses new streams while about 16,000 streams have unread response
 While a port's buffer is full, reads of more than 8 MiB wait, and watches and calls can delay each other.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Hashable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.grpc.counting import CallCounters
@@ -73,12 +71,9 @@ class UnreadOutput(Protocol):
     stalled_checks: int
 
 
-_Stream = TypeVar("_Stream", bound=Stream)
-
-
-def choose_streams_to_end(
-    streams: Iterable[tuple[_Stream, UnreadOutput]], excess_bytes: int
-) -> list[_Stream]:
+def choose_streams_to_end[StreamT: Stream](
+    streams: Iterable[tuple[StreamT, UnreadOutput]], excess_bytes: int
+) -> list[StreamT]:
     """
     Return which stalled streams to end to free ``excess_bytes``.
 

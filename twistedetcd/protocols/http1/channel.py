@@ -6,8 +6,6 @@ trailers.  A request that exceeds either gets status 400, as does one with more 
 header fields.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

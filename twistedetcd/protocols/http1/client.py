@@ -1,7 +1,5 @@
 """An HTTP/1.1 client with size and time limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

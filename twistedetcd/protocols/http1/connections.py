@@ -4,8 +4,6 @@ The idle HTTP/1.1 connections, which a port may close when it is short of slots 
 The table in `twistedetcd.protocols.http1.lifecycle` says which connection is in which set.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection
 from typing import Any, Protocol

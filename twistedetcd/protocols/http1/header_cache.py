@@ -5,10 +5,8 @@ API clients send the same headers with each call, apart from the content length.
 `twisted.web` takes several times as long as the call itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -22,7 +20,7 @@ HEADER_CACHE_ENTRIES_MAX = 1000
 FAST_PATH_BODY_BYTES_MAX = 64 * 1024
 """The largest request body that the fast path handles."""
 
-RequestHandler: TypeAlias = Callable[[Any, bytes], None]
+type RequestHandler = Callable[[Any, bytes], None]
 """Handles a request, given an object that resembles a `twisted.web` request, and the body."""
 
 

@@ -1,7 +1,5 @@
 """The syntax of request headers, where `twisted.web` accepts less than Go's HTTP server."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -75,8 +75,6 @@ output, or *reset* without it.
     one over a WebSocket. Once a response has begun, such as that of a watch, rule 10 applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto

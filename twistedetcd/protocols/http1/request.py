@@ -7,8 +7,6 @@ headers, and its body is delivered incrementally.  A WebSocket is a stream that 
 The body of an API request may be twice as large as a gRPC message, to allow for base64.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from enum import Enum

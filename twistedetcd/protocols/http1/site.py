@@ -4,8 +4,6 @@ A `twisted.web` site with bounded memory per request and support for streaming r
 `twistedetcd.protocols.http1.lifecycle` has the rules by which its connections are read and closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """WebSocket (RFC 6455) support for a `twisted.web` site."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from h11 import ProtocolError

@@ -4,8 +4,6 @@ The client side of HTTP/2 (RFC 9113) as a sans-I/O state machine: bytes in, even
 Frame dispatch, flow control and flood limits are shared with the server side through `BaseConnection`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twistedetcd.protocols.http2.control import BaseConnection

@@ -1,7 +1,5 @@
 """The rules for the header fields of a request and its trailers (RFC 9113, 8.1 to 8.3)."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

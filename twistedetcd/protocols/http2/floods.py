@@ -5,8 +5,6 @@ A peer that exhausts a `FloodRateLimit` is disconnected with ENHANCE_YOUR_CALM (
 sizes are far above normal client behaviour, and far below a harmful load.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twistedetcd.protocols.http2.framing import STREAMS_MAX, ConnectionFaultError, ErrorCode

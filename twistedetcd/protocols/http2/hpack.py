@@ -6,8 +6,6 @@ This decoder omits text decoding and sensitivity flags.  `Decoder.has_table_chan
 dynamic table, which invalidate cached blocks.
 """
 
-from __future__ import annotations
-
 from hpack.table import HeaderTable
 
 from twistedetcd.protocols.http2.huffman import HuffmanError, decode_huffman

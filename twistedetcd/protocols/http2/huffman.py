@@ -5,8 +5,6 @@ The ``hpack`` library's state table consumes four bits per step.  This module co
 lazily, because most clients send few distinct symbols.
 """
 
-from __future__ import annotations
-
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 
 # Maps a state and an octet to the next state and the decoded symbols.

@@ -9,8 +9,6 @@ minimum interval.  Only `PING_FLOOD_LIMIT` applies there.  The server's own ping
 whereas TCP keepalive detects only a dead machine.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -7,8 +7,6 @@ keyed by the decoded fields, optionally without one that varies per call, such a
 Headers above `HEADER_LIST_BYTES_MAX` end the stream, or close the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

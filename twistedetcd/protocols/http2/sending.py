@@ -6,8 +6,6 @@ queued per stream.  When too many streams are blocked, new ones are refused; rea
 because only the peer's WINDOW_UPDATE frames unblock the queues.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Any

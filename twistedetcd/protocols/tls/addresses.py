@@ -5,8 +5,6 @@ The address must be among the subject alternative names, or match a listed DNS n
 lookup.  A certificate that lists no hosts matches any address.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,13 +1,10 @@
 """TLS on a blocking socket, so that the command-line tools verify certificates by one set of rules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from http.client import HTTPS_PORT, HTTPConnection, HTTPResponse
 from io import BytesIO
 from socket import socket
-from typing import TypeVar
 from urllib.parse import urlsplit
 from urllib.request import HTTPSHandler, Request
 
@@ -17,7 +14,6 @@ from twistedetcd.protocols.tls.contexts import ClientTLS, TLSFileError
 from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_error
 
 _READ_BYTES = 65536
-_ResultT = TypeVar("_ResultT")
 
 
 class BlockingTLSSocket:
@@ -53,7 +49,7 @@ class BlockingTLSSocket:
         """Close the socket."""
         self._plain.close()
 
-    def _run(self, operation: Callable[[], _ResultT]) -> _ResultT:
+    def _run[ResultT](self, operation: Callable[[], ResultT]) -> ResultT:
         while True:
             try:
                 with suppress(SSL.WantReadError):

@@ -7,8 +7,6 @@ rejected peer receives.  If a private name is missing, the public callbacks run 
 cannot try several CAs of the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from ctypes import CFUNCTYPE, POINTER, c_int, c_ubyte, c_uint, c_void_p, cast, string_at
@@ -99,7 +97,7 @@ def set_trust_store_purpose(store: X509Store, verifies_clients: bool) -> bool:
     try:
         purpose = lib.X509_PURPOSE_SSL_CLIENT if verifies_clients else lib.X509_PURPOSE_SSL_SERVER
         return bool(lib.X509_STORE_set_purpose(store._store, purpose) == 1)
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return False
 
 
@@ -112,7 +110,7 @@ def set_alpn_preference(context: SSL.Context, preferred: tuple[bytes, ...]) -> N
             _cast_function_pointer(_build_alpn_callback(preferred), set_callback, 1),
             ffi.NULL,
         )
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         context.set_alpn_select_callback(
             lambda _, offered: next(
                 (one for one in preferred if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS

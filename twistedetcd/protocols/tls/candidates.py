@@ -5,8 +5,6 @@ Without key identifiers, OpenSSL picks one issuer by name and never tries anothe
 such CA therefore gets a trust store of its own, against which OpenSSL verifies the whole chain again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

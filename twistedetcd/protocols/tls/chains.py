@@ -25,8 +25,6 @@ etcd accepts the following, but they are rejected here:
 ``tests/protocols/tls/comparison`` holds these rules to etcd's recorded verdicts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -231,7 +229,7 @@ class ChainVerifier:
             with ignore_parser_warnings():
                 for certificate in chain:
                     certificate.to_cryptography().subject.rfc4514_string()
-        except (ValueError, TypeError, KeyError):  # the last two: a string type that it does not expect
+        except ValueError, TypeError, KeyError:  # the last two: a string type that it does not expect
             return False
         return self._rules.host is None or has_strict_extensions(chain[0])
 

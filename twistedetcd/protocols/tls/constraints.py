@@ -5,8 +5,6 @@ These checks add to OpenSSL's, which has already verified the signatures, the va
 issuer is a CA.  A chain starts with the peer's certificate, and ends with the trusted one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from urllib.parse import urlsplit

@@ -4,8 +4,6 @@ The elements of DER, the encoding of certificates (ITU-T X.690), as ``asn1crypto
 Its X.509 classes are not used because they hide the tags and encodings on which etcd's verdict depends.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

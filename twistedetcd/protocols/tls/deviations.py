@@ -16,8 +16,6 @@ warning, unless the chain also has a property that only etcd's rules allow:
   extensions, and extensions in a version 1 certificate.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
@@ -113,7 +111,7 @@ def has_strict_extensions(certificate: Certificate) -> bool:
     try:
         with ignore_parser_warnings():
             list(certificate.to_cryptography().extensions)
-    except (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return False
     return True
 

@@ -6,8 +6,6 @@ subject, and announces that it will refuse serial number 0, which many Kubernete
 no access to extensions.  This module therefore reads the fields itself; it verifies nothing.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Hashable, Iterator

@@ -6,8 +6,6 @@ output until OpenSSL raises again.  If OpenSSL holds no earlier input and the ch
 read gets all the data.  Whatever is unusual, including every error, is still handled by Twisted.
 """
 
-from __future__ import annotations
-
 import sys
 
 from OpenSSL import SSL

@@ -6,8 +6,6 @@ same pace, and a client that has begun can renew its lease before the next clien
 client has sent no call yet, so a stop may close its connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the TLS records that arrived together as one piece, as a read of a plain socket would."""
 
-from __future__ import annotations
-
 from OpenSSL import SSL
 
 

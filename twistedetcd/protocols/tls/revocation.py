@@ -1,7 +1,5 @@
 """Certificate revocation lists (CRLs).  As in etcd, their signatures and dates are not checked."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 

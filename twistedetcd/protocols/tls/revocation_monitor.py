@@ -1,7 +1,5 @@
 """Closes the accepted connections whose certificates a new revocation list revokes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ them, so deployments of etcd add a CA by mounting a file of any name.  pyOpenSSL
 ``SSL_CERT_DIR`` is set, whereas in Go each environment variable replaces only its own default.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A TLS connection that verifies its peer, and error messages for failed handshakes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from OpenSSL import SSL
@@ -136,7 +134,7 @@ class VerifyingConnection(OneRecordConnection):
             super().do_handshake()
             if self._verifier and not self._finish_verification(self._verifier):
                 raise SSL.Error([("SSL routines", "", "certificate verify failed")])  # Twisted reads this
-        except (SSL.WantReadError, SSL.WantWriteError, SSL.SysCallError, SSL.ZeroReturnError):
+        except SSL.WantReadError, SSL.WantWriteError, SSL.SysCallError, SSL.ZeroReturnError:
             raise
         except SSL.Error as error:
             self.refusal_reason = self.refusal_reason or self.certificate_rejection or describe_error(error)

@@ -4,8 +4,6 @@ The part of `twistedetcd.runtime.assembly.member` that connects a member to its 
 The guards come first, so that every component that proposes or sends is constructed with its guard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

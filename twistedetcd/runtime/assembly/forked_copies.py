@@ -9,8 +9,6 @@ between, and a restart still opens the old store.  So a member that cannot make 
 data.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

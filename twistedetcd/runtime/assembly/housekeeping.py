@@ -1,7 +1,5 @@
 """The part of `twistedetcd.runtime.assembly.member` that keeps the store within its quota."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from twistedetcd.cluster.alarms import NOSPACE

@@ -8,8 +8,6 @@ There is one cycle, between the writes and the apply loop, which ``_build_write_
 The order of construction is behavior: it fixes the order of random draws, of callbacks and of cleanup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """The part of the assembly that connects a member's components to its list of warnings."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twistedetcd.config import Config

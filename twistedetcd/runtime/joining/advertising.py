@@ -5,8 +5,6 @@ As in etcd, this is the address of the default route's interface; finding it sen
 is derived from it, so a member that has data keeps the address from its first start.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import socket
 import struct

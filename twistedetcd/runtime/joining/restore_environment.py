@@ -1,7 +1,5 @@
 """What a member needs to read its backup target before it has opened: real, or simulated."""
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The steps of a member's life that the search for its cluster takes in between."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

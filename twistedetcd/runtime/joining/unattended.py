@@ -1,7 +1,5 @@
 """Opens a self-managing member, or a single one with ``--restore-if-empty``, on the real machine."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

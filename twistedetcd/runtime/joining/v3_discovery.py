@@ -6,8 +6,6 @@ Only the earliest registrations count, and all members must select the same ones
 clusters.  Keys and values match etcd's, so etcd members can take part.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Sequence

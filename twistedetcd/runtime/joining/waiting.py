@@ -1,7 +1,5 @@
 """What a member needs while it waits for the seeds or a backup: its environment, its lock and its log."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Watches the certificate files of a running member: their expiry, and whether they can still be loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple

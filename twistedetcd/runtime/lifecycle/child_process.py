@@ -5,8 +5,6 @@ A thread that computes makes the reactor wait 5 ms for the GIL after each of its
 makes several.  A child process has its own GIL, and returns all its memory when it exits.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import pickle
@@ -16,7 +14,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Thread
-from typing import TypeVar
 
 from twistedetcd import __version__
 from twistedetcd.util.logger import Logger
@@ -25,11 +22,10 @@ NICENESS = 10
 """Lets requests go first, but still leaves the child a tenth of a busy core."""
 PARENT_CHECK_SECONDS = 1.0
 
-_Result = TypeVar("_Result")
 _log = Logger()
 
 
-def call_in_child_process(work: Callable[[], _Result]) -> _Result:
+def call_in_child_process[Result](work: Callable[[], Result]) -> Result:
     """
     Return the result of a picklable function without side effects.  This blocks.
 
@@ -48,7 +44,7 @@ def call_in_child_process(work: Callable[[], _Result]) -> _Result:
     return outcome
 
 
-def _run_child(work: Callable[[], _Result]) -> _Result | OSError:
+def _run_child[Result](work: Callable[[], Result]) -> Result | OSError:
     # Under uWSGI or PyInstaller, the executable is the application, which must not start a second time.
     if not os.path.basename(sys.executable or "").lower().startswith(("python", "pypy")):
         raise RuntimeError(f"{sys.executable} is not a Python interpreter")
@@ -63,7 +59,7 @@ def _run_child(work: Callable[[], _Result]) -> _Result | OSError:
         return OSError(errno.EIO, f"the child process was killed by signal {-child.returncode}")
     if child.returncode:
         raise RuntimeError(child.stderr.decode(errors="replace").strip().rpartition("\n")[2])
-    outcome: _Result | OSError = pickle.loads(child.stdout)
+    outcome: Result | OSError = pickle.loads(child.stdout)
     return outcome
 
 

@@ -1,7 +1,5 @@
 """The child services that an application has added to its member."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.application.service import MultiService

@@ -1,7 +1,5 @@
 """Allocation of ephemeral ports for client URLs that specify port 0."""
 
-from __future__ import annotations
-
 import dataclasses
 import socket
 from collections.abc import Iterable

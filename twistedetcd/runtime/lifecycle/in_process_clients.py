@@ -1,7 +1,5 @@
 """The in-process clients of one run, which outlast a reopening of its member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

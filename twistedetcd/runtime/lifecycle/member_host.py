@@ -1,7 +1,5 @@
 """What a member's life cycle needs from its machine: real in ``local_host``, or simulated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -6,8 +6,6 @@ By then an upgrade may have replaced the files, so a member imports all that its
 constructed.  A module that any member can come to need, even in an emergency, does not belong here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Makes a configuration independent of the working directory, which an embedding application may change."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import fields, replace

@@ -5,8 +5,6 @@ The WAL of an initial member records IDs that are derived from the peer URLs, an
 then refused.  A user whose port is taken is likely to change those URLs, so the WAL must not exist yet.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 
@@ -49,7 +47,7 @@ def check_ports_before_bootstrap(
     try:
         if not is_first_start(config, LocalFiles()):
             return
-    except (OSError, MemberError):
+    except OSError, MemberError:
         return  # Opening the data fails in the same way, and reports it.
     if tls is not None and tls.cert_file:
         try:

@@ -1,7 +1,5 @@
 """The files, listeners and threads of one open member, and the order in which they close."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Child services of `twistedetcd.service.EtcdService` that own threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """Chooses the options of a running member's WAL, above all the thread that waits for its fsync."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

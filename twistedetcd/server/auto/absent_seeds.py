@@ -1,7 +1,5 @@
 """The warning that a seed is no member.  After a total loss, the other seeds would wait for it for ever."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf

@@ -1,7 +1,5 @@
 """The warning that members have different seeds or tokens.  An empty member could then not join."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from math import inf

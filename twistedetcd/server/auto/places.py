@@ -6,8 +6,6 @@ acknowledgment counts only where it arrives, so the place is unused if every oth
 Each of them also binds the place to the new directory, so that no second directory gets it.
 """
 
-from __future__ import annotations
-
 from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.messages import ChangeResponse, Outcome, PlaceRequest
 from twistedetcd.server.auto.recognition import member_at

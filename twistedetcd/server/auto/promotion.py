@@ -4,8 +4,6 @@ Promotion of a learner that joined by itself.  It asks every second, and the lea
 The request carries the identity from which the learner's ID was derived, so no other learner is promoted.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """The seeds of a self-managing cluster, and the rules that keep a second cluster from forming beside it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from twistedetcd.cluster.member import Member, member_id

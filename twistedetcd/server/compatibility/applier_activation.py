@@ -6,8 +6,6 @@ would bypass it.  A starting member therefore waits before it serves clients.  T
 an applier is added by a rolling restart, in which the first members must serve before the last one has it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from twisted.internet.interfaces import IReactorTime

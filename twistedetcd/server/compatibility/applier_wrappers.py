@@ -1,7 +1,5 @@
 """The appliers that surround a plugin's own in the chain."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -35,7 +33,7 @@ class PluginApplier:
             request = request._replace(message=message.message())
         try:
             result = self._call_plugin(self._plugin.apply, request, context)
-        except (EtcdError, BackendError, MemberError):
+        except EtcdError, BackendError, MemberError:
             raise
         except Exception as error:
             raise self._wrap_plugin_exception(request, context, error) from error
@@ -54,7 +52,7 @@ class PluginApplier:
         except GeneratorExit:
             work.close()
             raise
-        except (EtcdError, BackendError, MemberError):
+        except EtcdError, BackendError, MemberError:
             raise
         except Exception as error:
             raise self._wrap_plugin_exception(request, entry, error) from error

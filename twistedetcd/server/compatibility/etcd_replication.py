@@ -1,7 +1,5 @@
 """Keeps harmful entries from the Go etcd members of a mixed cluster; ``etcd_members`` states the rules."""
 
-from __future__ import annotations
-
 from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.etcd_hazards import EtcdHazard, etcd_hazard_of_entry
@@ -70,5 +68,5 @@ def _is_unsafe_for_go_etcd(entry: Entry) -> bool:
         return False
     try:
         return etcd_hazard_of_entry(entry.data) not in (None, EtcdHazard.LOST_KEY)
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return False  # only etcd logs what this server cannot decode

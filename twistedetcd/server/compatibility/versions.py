@@ -5,8 +5,6 @@ During a downgrade the cluster version is the target version, so that older serv
 The downgrade ends once all are replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf

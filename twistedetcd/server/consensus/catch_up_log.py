@@ -6,8 +6,6 @@ costs a snapshot. They are separate from the WAL, whose plugin interface cannot 
 All I/O runs in a worker thread: raft gets no entries from a file that is not loaded, and asks again later.
 """
 
-from __future__ import annotations
-
 import os.path
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The membership changes on their way to raft. ``Membership`` keeps their callers and deadlines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.raft.errors import ProposalDroppedError

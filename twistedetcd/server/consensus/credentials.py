@@ -5,8 +5,6 @@ An entry carries the auth revision at which its caller was checked, and is rejec
 applied. Without renewal, adding one user would fail every waiting write of a burst.
 """
 
-from __future__ import annotations
-
 from twistedetcd.apply.request import Request, replace_caller
 from twistedetcd.auth.store import AuthStore, Caller
 

@@ -1,7 +1,5 @@
 """The deadline that the requests of one batch share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

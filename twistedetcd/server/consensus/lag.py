@@ -1,7 +1,5 @@
 """Whether a member's store shows the cluster's present, or a past that it is still replaying."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 

@@ -1,7 +1,5 @@
 """Logging and metrics for leader elections, with the same log messages as etcd's raft."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.types import NO_MEMBER, Role, SoftState
 from twistedetcd.util.log_events import log_event, routine, seconds
 from twistedetcd.util.logger import Logger

@@ -5,8 +5,6 @@ The leader knows each member's position. A follower holds the log from the momen
 because it may be the leader when that member returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf

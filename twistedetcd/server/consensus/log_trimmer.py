@@ -1,7 +1,5 @@
 """Drops the applied entries that no member needs, and moves to disk those that do not fit in memory."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ The snapshots that a leader sends, from their arrival until they replace this me
 After a crash at any point, a restart finds either the complete old state or the snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -5,10 +5,8 @@ With ``--quota-auto-compact``, a write that does not fit waits until a compactio
 and once no remedy is left, it is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from twistedetcd.apply.costs import quota_cost_bytes
 from twistedetcd.apply.request import Request
@@ -20,9 +18,6 @@ class _Candidate(Protocol):
     def request(self) -> Request: ...
 
     def is_cancelled(self) -> bool: ...
-
-
-_CandidateT = TypeVar("_CandidateT", bound=_Candidate)
 
 
 class SpaceWait(NamedTuple):
@@ -58,7 +53,7 @@ class SpaceGate:
         """Return whether a request whose entry has this size has to wait for space."""
         return size > self.quota.entry_bytes_max and self.quota.must_wait(_cost_bytes(request))
 
-    def admit(self, writes: Iterable[_CandidateT]) -> Iterator[_CandidateT]:
+    def admit[CandidateT: _Candidate](self, writes: Iterable[CandidateT]) -> Iterator[CandidateT]:
         """Yield writes for as long as they fit together. The first that does not begins a `SpaceWait`."""
         earlier_wait, self.wait, admitted_bytes = self.wait, None, 0
         for write in writes:

@@ -1,7 +1,5 @@
 """What a member learns from passing raft messages to bring forwarded writes through a leadership transfer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twistedetcd.apply.request import encoded_request_id

@@ -15,8 +15,6 @@ would time out, along with every small write behind them. So:
    third lane, whose turn comes after the other windows are filled, so that they cannot starve the writes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, NamedTuple

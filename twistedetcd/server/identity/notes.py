@@ -5,8 +5,6 @@ The member list does not say who asked for a change.  The leader therefore marks
 part of the entry that etcd ignores, and each member that applies one takes a note.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

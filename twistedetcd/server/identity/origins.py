@@ -5,8 +5,6 @@ Each side of a handshake presents the origin of its history.  Raft cannot notice
 logs begin with the same entries, whatever the stores hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred

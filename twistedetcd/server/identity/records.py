@@ -1,7 +1,5 @@
 """The unreplicated records by which a member judges its peers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twistedetcd.server.identity.directories import PeerDirectories

@@ -11,8 +11,6 @@ Two damaged members never leave together:
 3. So of two that decide at the same time, at least one sees the other.  If both do, they retry with jitter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 

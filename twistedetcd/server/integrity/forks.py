@@ -8,8 +8,6 @@ records are read, whatever the size of the stores.
 A fork is missed if the leader has compacted every record that would show it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from twistedetcd.interfaces import IReadTransaction

@@ -5,8 +5,6 @@ Computing it reads few of the keys.  The stored record checksum is a sum, so sub
 and the records after a revision leaves the checksum of the keys up to that revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 from struct import Struct

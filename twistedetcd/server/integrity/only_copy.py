@@ -8,8 +8,6 @@ thereby stop it: raft snapshots, and the growth of the WAL.
 With several voters, the others have each write, and the member can simply be replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -11,8 +11,6 @@ A read transaction would pin free pages for the whole scan, so each slice opens 
 Slices run on the reactor, and only between commits, so they never race with step 3 in the writer thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import NamedTuple

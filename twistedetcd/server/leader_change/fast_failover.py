@@ -6,8 +6,6 @@ they may vote, and campaign one at a time to avoid a split vote. If only one fol
 others still hear from the leader and reject its pre-vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twistedetcd.raft.node import RawNode

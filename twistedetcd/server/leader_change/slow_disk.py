@@ -11,8 +11,6 @@ A transfer restarts every lease's TTL, so the cluster waits `COOLDOWN_SECONDS` b
 3. A member asks each peer that connects for a report, so that the time also survives a rolling restart.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import ceil, inf

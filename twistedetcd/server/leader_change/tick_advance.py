@@ -5,8 +5,6 @@ This requires two connected peers: with fewer, the member cannot distinguish a m
 from its own isolation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IReactorTime

@@ -1,7 +1,5 @@
 """Leadership transfer, on a client's request or at shutdown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Finds the leases that a leader's log grants or revokes, but that it has not applied yet."""
 
-from __future__ import annotations
-
 from google.protobuf.message import DecodeError
 
 from twistedetcd.apply import request as kinds
@@ -64,7 +62,7 @@ def _lease_change(entry: Entry) -> tuple[str, int] | None:
         return None
     try:
         request = kinds.decode(entry.data)
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return None  # the apply loop reports this entry and stops the member
     if request.kind not in (kinds.LEASE_GRANT, kinds.LEASE_REVOKE):
         return None

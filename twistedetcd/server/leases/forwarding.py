@@ -5,8 +5,6 @@ Load delays a renewal but never refuses it. The queue holds one entry per lease,
 adds a bounded number, so memory stays bounded.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The other members as the transport sees them: their addresses, and which of them are connected."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 

@@ -1,7 +1,5 @@
 """Takes what the transport receives: raft messages, snapshots, peer RPCs and reports about peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Peer RPCs: requests to another member, or to whichever member leads, and their handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

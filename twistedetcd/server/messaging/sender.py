@@ -1,7 +1,5 @@
 """Sends raft's messages, except those that their recipient must not get."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol

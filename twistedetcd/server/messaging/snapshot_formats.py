@@ -1,7 +1,5 @@
 """How two members agree to transfer a snapshot as a record stream instead of a bbolt file."""
 
-from __future__ import annotations
-
 from twistedetcd.errors import UnsupportedError
 
 RECORD_STREAM_FORMAT = b"records"

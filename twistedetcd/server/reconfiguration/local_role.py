@@ -1,7 +1,5 @@
 """This member's place in the cluster's configuration."""
 
-from __future__ import annotations
-
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import ConfState

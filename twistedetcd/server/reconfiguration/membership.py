@@ -5,8 +5,6 @@ A change that would lose the quorum is rejected before it is proposed (``--stric
 conflicts with the membership is rejected by every member when it is applied.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

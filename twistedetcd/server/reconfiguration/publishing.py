@@ -1,7 +1,5 @@
 """Publishes a member's name and client URLs through raft, which marks the member as started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Counts and logs the requests that a member refuses for load."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from math import inf

@@ -1,11 +1,8 @@
 """The time from a request's arrival to its completion, for ``etcd_server_request_duration_seconds``."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
 
 from twisted.internet.defer import Deferred
 
@@ -14,7 +11,7 @@ from twistedetcd.util.statistics import Histogram
 RANGE = "range"
 READ_ONLY_TXN = "readonly_txn"
 
-ReadOutcome: TypeAlias = "bool | Deferred[bool]"
+type ReadOutcome = bool | Deferred[bool]
 """Whether a read succeeded, or a Deferred of that if the read takes more than one reactor turn."""
 
 

@@ -1,7 +1,5 @@
 """Apply latency metrics and logging of slow requests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain

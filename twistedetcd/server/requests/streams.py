@@ -1,7 +1,5 @@
 """Registry of open streaming RPCs, so that the member can close them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Background delivery of pending watch events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IReactorTime

@@ -5,8 +5,6 @@ Only the leader compacts. Intervals and retention match etcd's, because clients 
 history. Unlike in etcd, the age of a revision survives a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import NamedTuple

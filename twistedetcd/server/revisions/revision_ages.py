@@ -9,8 +9,6 @@ It errs only towards keeping history:
 - Ages grow with the monotonic clock. The wall clock measures only the time for which the member was down.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
@@ -92,7 +90,7 @@ class RevisionAges:
     def _load(self, times: RevisionTimes) -> None:
         try:
             saved = self._saved.read() or {}
-        except (OSError, DataDamagedError):
+        except OSError, DataDamagedError:
             self._log.warn("cannot read the saved revision ages; history is kept as if it were new")
             return
         now, wall_now = self._clock.seconds(), self._wall_clock()

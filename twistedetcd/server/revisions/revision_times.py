@@ -6,8 +6,6 @@ Instead, each member samples the leader's revision twice a second.  A revision h
 between two samples that are close together.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable

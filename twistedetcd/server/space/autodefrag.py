@@ -5,8 +5,6 @@ A member announces its intent before it asks the others for theirs, so two membe
 never both proceed. If both withdraw, they try again after a random delay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The warning that the quota will stop writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twistedetcd.server.space.usage import QuotaUsage

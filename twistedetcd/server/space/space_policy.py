@@ -9,13 +9,11 @@ Three tables decide whether to defragment, how far to compact, and the state. In
 condition holds applies. A table may use the outcomes of those before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import ceil, inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from twistedetcd.mvcc.sizes import RecordSizes
 from twistedetcd.server.storage.quota import HEADROOM_LIMIT_SHARE
@@ -227,8 +225,7 @@ def _oldest_revisions(it: Situation) -> int:
     return revision if compacted < revision <= it.remedies.old_revision else 0
 
 
-_Outcome = TypeVar("_Outcome")
-Rows = Sequence[tuple[Callable[[Situation], object], _Outcome]]
+type Rows[Outcome] = Sequence[tuple[Callable[[Situation], object], Outcome]]
 
 DEFRAGMENTATION_ROWS: Rows[bool] = (
     (lambda it: not it.demand.needs_space, False),
@@ -267,7 +264,7 @@ STATE_ROWS: Rows[SpaceState] = (
 )
 
 
-def _first_match(rows: Rows[_Outcome], situation: Situation) -> _Outcome:
+def _first_match[Outcome](rows: Rows[Outcome], situation: Situation) -> Outcome:
     return next(outcome for applies, outcome in rows if applies(situation))
 
 

@@ -1,7 +1,5 @@
 """How much of the quota is live data, how much is history, and how much is gaps in pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from math import inf
 from typing import NamedTuple

@@ -43,8 +43,6 @@ A requested pause is a state outside the table. While one waits, ``committed`` l
 6. A stop flushes, aborts, and then waits for any commit in flight, so that the backend can be closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Deletes the records of applied compactions in the background, one compaction at a time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager

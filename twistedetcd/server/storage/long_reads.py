@@ -5,8 +5,6 @@ While a read transaction is open, its backend keeps whatever is overwritten, out
 clients, peers and backups keep one open, and so do hashes. Ranges and watches do not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Enforcement of the backend quota and the request size limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

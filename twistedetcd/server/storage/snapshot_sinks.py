@@ -1,7 +1,5 @@
 """Where incoming database snapshots go: bbolt's format to a file, a record stream to a new store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Metrics for snapshot transfers between members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from twistedetcd.util.statistics import Histogram

@@ -11,8 +11,6 @@ A restart reads all entries after the last snapshot, so both their count and the
 After a crash before step 3 completes, a restart uses the previous snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

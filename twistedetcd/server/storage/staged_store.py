@@ -1,7 +1,5 @@
 """A new store that is filled beside the active one, by defragmentation or from a snapshot, to replace it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -6,8 +6,6 @@ in the copy, and the cursor finds a write ahead of it. The ``key`` bucket comes 
 which are most of the writes, are copied only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Hashes the store in slices, for corruption checks and for clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Formats the commands that warnings advise."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

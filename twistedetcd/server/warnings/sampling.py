@@ -1,9 +1,6 @@
 """Keeps a recent result of a blocking measurement, for warning sources, which must not block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
@@ -14,10 +11,8 @@ from twistedetcd.util.timer import Timer
 
 SAMPLE_SECONDS = 30.0
 
-_Result = TypeVar("_Result")
 
-
-class Sampler(Generic[_Result]):
+class Sampler[Result]:
     """
     Calls ``measure`` once when it is built, and then at every interval in a thread.
 
@@ -35,8 +30,8 @@ class Sampler(Generic[_Result]):
         self,
         clock: IReactorTime,
         run_in_worker: RunInThread,
-        measure: Callable[[], _Result],
-        overdue_result: _Result | None = None,
+        measure: Callable[[], Result],
+        overdue_result: Result | None = None,
     ) -> None:
         self._run_in_worker, self._measure = run_in_worker, measure
         self._overdue_result = overdue_result
@@ -59,7 +54,7 @@ class Sampler(Generic[_Result]):
         elif self._overdue_result is not None:
             self.latest = self._overdue_result
 
-    def _on_measured(self, result: _Result | Failure) -> None:
+    def _on_measured(self, result: Result | Failure) -> None:
         self._is_measuring = False
         if isinstance(result, Failure):
             self._log.failure("a measurement for the warnings failed unexpectedly", result)

@@ -5,11 +5,9 @@ To modify the file later, bbolt requires that each branch has at least two child
 equals the first key of its child.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from twistedetcd.snap.bbolt.pages import (
     BUCKET_FLAG,
@@ -63,8 +61,8 @@ class BranchPage(NamedTuple):
         return content.ljust(pages * PAGE_BYTES, b"\0")
 
 
-Page: TypeAlias = LeafPage | BranchPage
-_Leaf: TypeAlias = tuple[list[KeyValuePair], int]  # the elements, and the unpadded size of their page
+type Page = LeafPage | BranchPage
+type _Leaf = tuple[list[KeyValuePair], int]  # the elements, and the unpadded size of their page
 
 
 class PagePacker:

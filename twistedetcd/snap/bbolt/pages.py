@@ -6,8 +6,6 @@ pages.  Two *meta* pages come first.  *Leaves* hold keys and values; *branches* 
 and page number.  A *bucket* is a tree of pages or, if small, a leaf stored *inline* in its parent's value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 from struct import Struct, pack

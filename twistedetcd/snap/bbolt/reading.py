@@ -1,7 +1,5 @@
 """Reads a database snapshot from an untrusted bbolt file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import dropwhile
 from typing import Final

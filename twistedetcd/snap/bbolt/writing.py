@@ -6,8 +6,6 @@ layout, and the other encodes the pages.  No records are buffered between them. 
 store's checksum before its last page, so a snapshot of a damaged store is never complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Attribution of committed revisions to requests, such as timed-out writes, whose revision is unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Entry point that runs every consistency check on a history."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from twistedetcd.testing.checks.durability import check_durability

@@ -1,7 +1,5 @@
 """Dry run of a request against the reference model, producing its response and events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 

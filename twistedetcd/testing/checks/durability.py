@@ -1,7 +1,5 @@
 """Checks that every acknowledged write is on every member that is up to date."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from twistedetcd.pb.kv_pb2 import Event

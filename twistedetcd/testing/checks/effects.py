@@ -1,7 +1,5 @@
 """Classification of recorded operations: whether they are linearizable, and which keys they changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

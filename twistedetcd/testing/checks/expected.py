@@ -1,7 +1,5 @@
 """The expected events of each watch, derived from the committed history."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twistedetcd.pb.kv_pb2 import Event, KeyValue

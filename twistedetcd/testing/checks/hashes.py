@@ -1,7 +1,5 @@
 """Checks that members with the same content have the same hash."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from twistedetcd.pb.rpc_pb2 import HashKVResponse

@@ -1,7 +1,5 @@
 """Data types for a recorded history: client operations, watches and committed changes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

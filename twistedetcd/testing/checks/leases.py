@@ -5,8 +5,6 @@ A client knows only that a renewal happened between its request and the response
 is therefore measured from the request, and the latest from the response.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

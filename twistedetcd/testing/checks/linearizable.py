@@ -5,8 +5,6 @@ Each response's revision gives its position, so there is no search over ordering
 writes of unknown outcome to the revisions that no response claims.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """Checks mutual exclusion: only the first client in a lock's wait queue holds the lock."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from math import inf

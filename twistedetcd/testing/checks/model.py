@@ -1,7 +1,5 @@
 """An in-memory reference model of etcd's key-value store that keeps every version of every key."""
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections.abc import Collection, Iterable, Sequence
 

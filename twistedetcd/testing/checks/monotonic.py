@@ -1,7 +1,5 @@
 """Checks that the revisions a client observes never decrease."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

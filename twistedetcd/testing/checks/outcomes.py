@@ -1,7 +1,5 @@
 """Classification of errors as definite (the request had no effect) or indeterminate."""
 
-from __future__ import annotations
-
 from twistedetcd import errors
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.testing.checks.history import Refused, Unknown

@@ -1,7 +1,5 @@
 """Reference implementations of key range matching, Range options and transaction comparisons."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 

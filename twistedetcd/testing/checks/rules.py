@@ -1,7 +1,5 @@
 """The guarantees that a cluster gives its clients, and the type that reports a violation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum

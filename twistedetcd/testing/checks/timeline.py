@@ -1,7 +1,5 @@
 """Bounds on when each revision was committed, derived from client observations."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Checks that responses agree with each other where the committed history is unavailable."""
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections.abc import Iterator, Sequence
 

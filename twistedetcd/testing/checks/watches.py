@@ -5,8 +5,6 @@ Each watch is compared event by event with the committed changes, and a resumed 
 predecessor ended.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from math import inf

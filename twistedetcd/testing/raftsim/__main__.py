@@ -1,7 +1,5 @@
 """``python -m twistedetcd.testing.raftsim``: run a range of seeds, or replay one."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """The actions that a simulation step can take; each makes random choices biased towards failures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from twistedetcd.raft.node import RawNode

@@ -1,7 +1,5 @@
 """A simulated state machine that checks each entry it applies against the cluster's committed log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.raft.changebytes import decode_conf_change

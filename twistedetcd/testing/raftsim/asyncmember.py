@@ -1,7 +1,5 @@
 """A member with asynchronous storage writes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

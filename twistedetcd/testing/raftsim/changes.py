@@ -1,7 +1,5 @@
 """Random membership changes: mostly valid, but some invalid or concurrent with another change."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,

@@ -1,7 +1,5 @@
 """The members of a Raft simulation, and message delivery between them."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twistedetcd.raft.changebytes import encode_conf_change

@@ -6,8 +6,6 @@ unsynced records.  A write that includes a snapshot is atomic, because recovery 
 the stored commit index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import NamedTuple

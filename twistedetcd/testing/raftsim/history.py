@@ -1,7 +1,5 @@
 """Cluster-wide Raft safety checks, based on a history that spans crashes and restarts."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Checks a leader's follower progress tracking and its CheckQuorum behaviour."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.progress import ProgressState
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType

@@ -1,7 +1,5 @@
 """Base class for a simulated member: its Raft node, disk and state machine."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 

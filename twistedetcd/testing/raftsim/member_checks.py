@@ -1,7 +1,5 @@
 """Per-member invariant checks that run after every call into Raft."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_LIMIT, NO_MEMBER, Entry, EntryType, Message, Ready, Role

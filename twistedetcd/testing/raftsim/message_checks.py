@@ -1,7 +1,5 @@
 """Invariant checks on outgoing Raft messages, both when they are queued and when they are sent."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import Message, MessageType, Role
 from twistedetcd.testing.raftsim.disk import Disk

@@ -1,7 +1,5 @@
 """A network that drops, duplicates, delays and reorders Raft messages, with one-way link failures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

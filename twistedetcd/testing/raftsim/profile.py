@@ -1,7 +1,5 @@
 """Per-seed simulation parameters: Raft settings, network fault rates and action weights."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """The Raft invariants that the simulator checks."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -1,7 +1,5 @@
 """Scripted fault sequences that random actions would rarely produce."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twistedetcd.raft.node import RawNode

@@ -1,7 +1,5 @@
 """The simulation loop: run a seed's random actions, then heal the cluster and check liveness."""
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter
 from dataclasses import dataclass

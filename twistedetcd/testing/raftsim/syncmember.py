@@ -1,7 +1,5 @@
 """A simulated member with synchronous storage writes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A line-based log of simulator events and Raft trace output."""
 
-from __future__ import annotations
-
 
 class Transcript:
     """The optional event log of one run; recording it does not affect the simulation."""

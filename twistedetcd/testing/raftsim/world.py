@@ -1,7 +1,5 @@
 """State shared by all members of a Raft simulation, and transcript formatting."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

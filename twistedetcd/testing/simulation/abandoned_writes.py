@@ -9,8 +9,6 @@ A write that has had its turn may still wait for an fsync, and need not be dropp
 then. So the wait counts if a tick sees it after the cancellation, or while the member has no leader.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ That user, ``ward``, puts a key continuously. Each put must succeed or fail acco
 time; while a change is in flight, either result is valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Simulation of a member embedded in an application whose reactor uses the wall clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Gives ``--avoid-leadership`` to the members that the seed chooses, and follows their leadership."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Checks that a burst of writes which exceeds the rate of the links waits for its turn, and in order."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.internet.defer import Deferred, gatherResults

@@ -1,7 +1,5 @@
 """Send a simulated client's requests and record their outcomes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message

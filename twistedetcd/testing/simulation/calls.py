@@ -4,8 +4,6 @@ Simulated gRPC calls between clients and members, without HTTP/2.
 Messages in either direction may be delayed or lost. A loss breaks the stream, so streams never have gaps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """Checks that a member catches up on a slow link under writes, and gives no wrong hash during a snapshot."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The invariant that a member catches up in a time, and with bytes, proportional to what it lacks."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.testing.packets import Packet

@@ -4,8 +4,6 @@ Simulated clients that send key, transaction, lease, lock and compaction request
 `ACTION_WEIGHTS` lists the operations and their weights. It contains only requests that this version supports.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """A cluster of simulated machines that restarts stopped members automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from twistedetcd.config import Config, parse

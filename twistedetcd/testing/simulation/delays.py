@@ -5,8 +5,6 @@ A stale read needs a write that one member has acknowledged while another does n
 delays, the news arrives during the read's own round trip. With these, it does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Makes the members compare their keys often, and fails a run in which they differ."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

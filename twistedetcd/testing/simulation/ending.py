@@ -1,7 +1,5 @@
 """Read and compare the members' final state at the end of a simulation."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

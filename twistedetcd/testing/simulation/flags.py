@@ -1,7 +1,5 @@
 """The server flags that each seed chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 

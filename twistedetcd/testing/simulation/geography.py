@@ -1,7 +1,5 @@
 """Where the machines of a simulation stand, and the links between their sites."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Observes what a member does by itself: the compactions that it proposes, and the damage that it reports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from google.protobuf.message import Message

@@ -1,7 +1,5 @@
 """Clients that give up their writes after a moment, and never repeat them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import count

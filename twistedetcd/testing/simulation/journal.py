@@ -1,7 +1,5 @@
 """An in-memory backend made durable by a journal on a simulated disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Simulated clients that attach a key to a lease and keep renewing the lease."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

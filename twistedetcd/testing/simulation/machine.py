@@ -1,7 +1,5 @@
 """A simulated machine with its own disk, clock and threads, which runs one member."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

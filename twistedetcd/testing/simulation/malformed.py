@@ -1,7 +1,5 @@
 """A simulated client that sends malformed requests, which members must reject."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ Seeded fault injection: each fault has a random start time, target and duration.
 callable that ends the fault. Besides the faults at random times, some begin as a member wins an election.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from random import Random

@@ -5,8 +5,6 @@ A change's outcome may be unknown, so each step first reconciles machines with t
 without a machine (its MemberAdd response was lost) is removed, and a removed member's machine is retired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A model of a backend's pages, which stay in use for as long as they hold any record."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from math import ceil

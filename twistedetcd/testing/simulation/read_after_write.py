@@ -1,7 +1,5 @@
 """A client that looks for each of its writes on every other member, as soon as the write is acknowledged."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Coroutine, Sequence
 from itertools import count

@@ -1,7 +1,5 @@
 """A client that keeps reading from the leader. Each linearizable read makes the leader send heartbeats."""
 
-from __future__ import annotations
-
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.testing.simulation.caller import Caller
 from twistedetcd.testing.simulation.cluster import Cluster

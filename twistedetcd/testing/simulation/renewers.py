@@ -1,7 +1,5 @@
 """Simulated clients that renew leases in bursts, and right after a revocation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

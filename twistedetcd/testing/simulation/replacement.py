@@ -1,7 +1,5 @@
 """The replacement of a simulated member's backend, for defragmentation and snapshots."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Checks a member's bytes in flight and its retained log, without the server's own accounting of either."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field

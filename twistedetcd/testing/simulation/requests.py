@@ -1,7 +1,5 @@
 """Random valid requests over a small key space, so that they often conflict."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

@@ -5,8 +5,6 @@ A revision that differs between members or across a restart is reported immediat
 begins to serve clients without the revisions that were applied before it started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

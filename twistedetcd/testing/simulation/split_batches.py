@@ -1,7 +1,5 @@
 """Counts how often a Watch stream gets a merged batch in one response per revision."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Checks each warning of a stale voter against what that voter has applied, which the leader cannot see."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from math import inf

@@ -5,8 +5,6 @@ A simulated write takes effect in one instant, so a switch of stores in the midd
 here. On a real disk it loses the batch. That is why the overlap itself is the violation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

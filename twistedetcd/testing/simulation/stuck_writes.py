@@ -1,7 +1,5 @@
 """Checks each warning that no write commits against the member's progress at every tick."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The human-readable event log of a simulation."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from twistedetcd.testing.clock import SimulatedClock

@@ -1,7 +1,5 @@
 """The invariant that Raft's voters and learners are the cluster's members."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.types import ConfState
 from twistedetcd.server.member import EtcdServer
 

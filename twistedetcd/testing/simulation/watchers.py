@@ -1,7 +1,5 @@
 """Simulated clients that watch from current, past or future revisions and resume broken streams."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """``python -m twistedetcd.testing.vectors DIR...``: replay every ``*.txt`` below the directories."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable, Sequence

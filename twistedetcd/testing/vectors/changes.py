@@ -1,7 +1,5 @@
 """Test vectors for Raft configuration changes."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.confchange import ConfChanger
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ConfChangeError, InvariantError

@@ -1,9 +1,6 @@
 """Test vectors for cluster interactions: the command table and the simple commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
 
 from twistedetcd.raft.describe import role_name
 from twistedetcd.raft.errors import RaftError
@@ -16,7 +13,7 @@ from twistedetcd.testing.vectors.proposing import propose, propose_conf_change
 from twistedetcd.testing.vectors.rendering import format_entry
 from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, parse_number_argument
 
-CommandHandler: TypeAlias = Callable[[ClusterEnvironment, Directive], None]
+type CommandHandler = Callable[[ClusterEnvironment, Directive], None]
 
 
 class ClusterInteractionRunner:

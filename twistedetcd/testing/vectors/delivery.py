@@ -1,7 +1,5 @@
 """Test vector commands that deliver messages and run the cluster until it is idle."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Ready handling for test vector nodes, synchronously or on simulated append and apply threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twistedetcd.raft.changebytes import decode_conf_change

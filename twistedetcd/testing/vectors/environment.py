@@ -1,7 +1,5 @@
 """The state that test vector commands act on: nodes, in-flight messages and captured output."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The ``add-nodes`` command, which creates nodes that are empty or bootstrapped from a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Test vector commands that propose entries and membership changes (written as ``v1 l2 r3 u4``)."""
 
-from __future__ import annotations
-
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeSingle,

@@ -1,9 +1,6 @@
 """Test vectors for quorum calculations: commit indexes and vote results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 from twistedetcd.raft.quorum import (
     INFINITE_INDEX,
@@ -23,8 +20,6 @@ _VOTE_RESULT_NAMES = {
 }
 _VOTE_BY_LETTER = {"y": True, "n": False}
 _MISSING_VALUE_PLACEHOLDER = "_"
-
-_VoterValueT = TypeVar("_VoterValueT")
 
 
 class QuorumRunner:
@@ -59,7 +54,9 @@ def _parse_voter_sets(directive: Directive) -> tuple[list[int], list[int] | None
     return first, second, values
 
 
-def _values_by_voter(ids: Sequence[int], values: Sequence[_VoterValueT | None]) -> dict[int, _VoterValueT]:
+def _values_by_voter[VoterValueT](
+    ids: Sequence[int], values: Sequence[VoterValueT | None]
+) -> dict[int, VoterValueT]:
     """Pair each distinct voter ID, in order, with its index or vote; omit voters whose value is ``None``."""
     distinct = list(dict.fromkeys(ids))
     if len(distinct) != len(values):

@@ -1,7 +1,5 @@
 """Text formats of Raft values in test vectors.  IDs in messages are hex; other numbers are decimal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from twistedetcd.raft.changebytes import decode_conf_change

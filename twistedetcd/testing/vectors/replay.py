@@ -1,7 +1,5 @@
 """Replay of a test vector file: run each directive and compare its output with the expected text."""
 
-from __future__ import annotations
-
 from itertools import zip_longest
 from typing import NamedTuple, Protocol
 

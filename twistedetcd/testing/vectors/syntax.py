@@ -1,7 +1,5 @@
 """Parser for test vector files, with Go's error texts for invalid numbers and booleans."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Conformance tests for the example backend, WAL and applier."""
 
-from __future__ import annotations
-
 import os
 import threading
 

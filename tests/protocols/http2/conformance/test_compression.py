@@ -1,7 +1,5 @@
 """RFC 7541: the rules for an HPACK decoder."""
 
-from __future__ import annotations
-
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """RFC 9113, 3 to 6: the preface, and each type of frame."""
 
-from __future__ import annotations
-
 from tests.protocols.client import data, headers, request, reset, window
 from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import ENDED, OPENED, Case

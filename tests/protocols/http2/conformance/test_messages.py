@@ -1,7 +1,5 @@
 """RFC 9113, 8: requests and their header fields."""
 
-from __future__ import annotations
-
 from tests.protocols.client import data, headers, request
 from tests.protocols.http2.http2case import ENDED, OPENED, Case
 from twistedetcd.protocols.http2.framing import (

@@ -1,7 +1,5 @@
 """RFC 9113, 5: the states of a stream, identifiers, concurrency, and flow control."""
 
-from __future__ import annotations
-
 from tests.protocols.client import START, data, headers, request, reset, window
 from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import ENDED, OK, OPENED, Case

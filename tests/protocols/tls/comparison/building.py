@@ -1,7 +1,5 @@
 """Encodes certificates byte by byte, because libraries refuse to make the unusual ones."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache

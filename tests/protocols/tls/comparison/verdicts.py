@@ -113,7 +113,7 @@ def main(directory):
     for title, case in all_cases().items():
         try:
             verdicts[title] = format_verdict(partial(we_accept, case.write(directory), own))
-        except (ValueError, InvalidVersion):  # release 0.5.0 crashes on such a CA file
+        except ValueError, InvalidVersion:  # release 0.5.0 crashes on such a CA file
             verdicts[title] = "----"
     json.dump(verdicts, sys.stdout)
 

@@ -1,7 +1,5 @@
 """The web console: static files that call the JSON gateway with the user's own login."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from twisted.web.http import Request

@@ -1,7 +1,5 @@
 """Incremental parsing of JSON request bodies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

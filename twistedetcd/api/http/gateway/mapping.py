@@ -4,8 +4,6 @@ Protobuf's JSON, as etcd's gateway reads and writes it.
 The protobuf library is unsuitable: it decodes invalid base64 as empty and writes different field names.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from binascii import Error as Base64Error
@@ -72,7 +70,7 @@ def parse_json_document(body: bytes) -> Work[Any]:
         raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
     except JSONMappingError:
         raise
-    except (ValueError, InvalidOperation):  # Python limits the digits and exponents of numbers
+    except ValueError, InvalidOperation:  # Python limits the digits and exponents of numbers
         raise JSONMappingError("proto: a JSON number is too long or too large") from None
 
 
@@ -218,7 +216,7 @@ def _parse_integer(field: FieldDescriptor, value: Any, lowest: int, highest: int
     if type(number) is str:
         try:
             number = int(number) if number.isdecimal() and number.isascii() else Decimal(number)
-        except (InvalidOperation, ValueError):
+        except InvalidOperation, ValueError:
             raise _build_invalid_value_error(field, value) from None
         if value != value.strip() or value[:1] == "+" or "_" in value:
             raise _build_invalid_value_error(field, value)

@@ -1,7 +1,5 @@
 """The HTTP resource of the JSON gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

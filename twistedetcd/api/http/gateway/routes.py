@@ -1,7 +1,5 @@
 """The mapping from gateway URLs to gRPC methods."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

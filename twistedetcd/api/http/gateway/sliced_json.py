@@ -5,8 +5,6 @@ The standard parser cannot pause, so it is given one window of the text at a tim
 and every object or array that ends within the window.  Only the few others are taken apart here.
 """
 
-from __future__ import annotations
-
 import re
 from json import JSONDecodeError, JSONDecoder
 from typing import Any

@@ -1,7 +1,5 @@
 """Encodes the messages of JSON streams as lines, and an event only once for all its watches."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from twistedetcd.api.http.gateway.mapping import encode

@@ -1,7 +1,5 @@
 """The ``import`` command."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The commands that summarize a WAL."""
 
-from __future__ import annotations
-
 from twistedetcd.cli.utl import logs
 from twistedetcd.cli.utl.arguments import ParsedCommandLine
 

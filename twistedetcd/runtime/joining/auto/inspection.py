@@ -1,7 +1,5 @@
 """Finds out what is wrong with a data directory, without opening its store."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twistedetcd.errors import (

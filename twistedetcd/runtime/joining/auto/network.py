@@ -1,7 +1,5 @@
 """The real network of ``--initial-cluster-state=auto``: HTTP on the peer port, under its TLS checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

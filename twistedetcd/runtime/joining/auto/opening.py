@@ -1,7 +1,5 @@
 """The start loop: a member starts on its data, replaces it, enrolls, or restores a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """What follows a member's fatal error: whether it opens again, and what its next start learns."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twistedetcd.config import Config

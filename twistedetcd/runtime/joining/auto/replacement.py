@@ -9,8 +9,6 @@ A member whose data is unusable has itself removed, and only then sets that data
 Before each step the member looks at its directories again, because a missing volume may have arrived.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """The health endpoints of a member that waits for a restore, so that no liveness probe ends a long one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred

@@ -7,8 +7,6 @@ Builds the member that an automatic restore has decided on.
 4. `twistedetcd.runtime.joining.restoring.succession` writes that record before the member opens.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from typing import NamedTuple

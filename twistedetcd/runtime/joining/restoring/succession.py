@@ -5,8 +5,6 @@ The restored member records its history and its ancestors in the target before i
 has data of an ancestor, because its volume was only late, finds that record, and asks ``restore_decision``.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from math import inf

@@ -1,13 +1,11 @@
 """Runs blocking work on a backup target in a thread, and abandons it if the target stops responding."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from threading import Event
-from typing import IO, TypeVar
+from typing import IO
 
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
@@ -22,7 +20,6 @@ STALLED_SECONDS_MAX = 60.0
 """Twice the time for which an S3 request waits for data, so that a retry can succeed."""
 HUNG_CALLS_MAX = 10
 """Each keeps a thread.  A few are allowed, because a new mount can work while calls to the old one hang."""
-_ResultT = TypeVar("_ResultT")
 
 
 class WatchedTarget:
@@ -62,7 +59,7 @@ class WatchedTarget:
             self.step_count += 1
         self.check()
 
-    def _iterate(self, begin: Callable[[], Iterator[_ResultT]]) -> Iterator[_ResultT]:
+    def _iterate[ResultT](self, begin: Callable[[], Iterator[ResultT]]) -> Iterator[ResultT]:
         with self._step():
             items = begin()
         while True:
@@ -108,9 +105,9 @@ class TargetWork:
         retrying = environment.with_retries(self.watched)
         self.target: Target = environment.keys.wrap(retrying) if environment.keys else retrying
 
-    def run(
-        self, work: Callable[[], _ResultT], seconds_max: float = STALLED_SECONDS_MAX
-    ) -> Deferred[_ResultT]:
+    def run[ResultT](
+        self, work: Callable[[], ResultT], seconds_max: float = STALLED_SECONDS_MAX
+    ) -> Deferred[ResultT]:
         """Return a cancellable result.  It fails with `OSError` if one call takes ``seconds_max``."""
         hung_calls = self._environment.hung_calls
         hung_calls[:] = [is_in_call for is_in_call in hung_calls if is_in_call()]
@@ -119,11 +116,11 @@ class TargetWork:
                 f"no response to {len(hung_calls)} attempts; if the target works again, restart this member"
             )
             return fail(OSError(errno.ETIMEDOUT, reason))
-        outcome: Deferred[_ResultT] = self._environment.run_in_thread(partial(self._run_in_thread, work))
+        outcome: Deferred[ResultT] = self._environment.run_in_thread(partial(self._run_in_thread, work))
         self._timer.start(1.0, self._check_progress, outcome, seconds_max, 0, 0)
         return outcome.addBoth(self._finish, seconds_max)
 
-    def _run_in_thread(self, work: Callable[[], _ResultT]) -> _ResultT:
+    def _run_in_thread[ResultT](self, work: Callable[[], ResultT]) -> ResultT:
         try:
             return work()
         finally:
@@ -138,8 +135,8 @@ class TargetWork:
         """
         self.watched.is_idle.wait()
 
-    def _check_progress(
-        self, outcome: Deferred[_ResultT], seconds_max: float, last_count: int, stalled_seconds: int
+    def _check_progress[ResultT](
+        self, outcome: Deferred[ResultT], seconds_max: float, last_count: int, stalled_seconds: int
     ) -> None:
         count = self.watched.step_count
         stalled_seconds = stalled_seconds + 1 if count % 2 and count == last_count else 0
@@ -149,7 +146,7 @@ class TargetWork:
             self._has_timed_out = True
             outcome.cancel()
 
-    def _finish(self, result: _ResultT | Failure, seconds_max: float) -> _ResultT | Failure:
+    def _finish[ResultT](self, result: ResultT | Failure, seconds_max: float) -> ResultT | Failure:
         self._timer.stop()
         if isinstance(result, Failure) and result.check(CancelledError):
             self.watched.is_abandoned = True

@@ -1,7 +1,5 @@
 """Checks each warning of different seeds or tokens against the flags with which the members started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

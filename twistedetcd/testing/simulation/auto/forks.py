@@ -1,7 +1,5 @@
 """An operator's restores and recoveries on simulated machines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Simulated files for ``--backup-key-file``.  The path ``/keys/new+old`` has those two keys in that order."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

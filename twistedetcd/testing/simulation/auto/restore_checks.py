@@ -1,7 +1,5 @@
 """Checks that each history begins with the state that an automatic restore should have given it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from math import inf

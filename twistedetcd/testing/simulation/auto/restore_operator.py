@@ -1,7 +1,5 @@
 """An operator who learns why a restore waits from the members' log alone, and follows its advice."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -9,8 +9,6 @@ One run of a self-managing cluster, in four phases.
    cluster must not diverge, and no cluster may form while a seed has data or another cluster could work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Checks each warning of an absent seed against the newest member list that any member has applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf

@@ -1,7 +1,5 @@
 """Runs the commands that members print, through ``twistedetcdutl``'s own parser, on a simulated target."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import redirect_stderr, redirect_stdout

@@ -1,7 +1,5 @@
 """The machines of one cluster with backups, as a disaster or an operator handles them: all at once."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twistedetcd.apply import request as kinds

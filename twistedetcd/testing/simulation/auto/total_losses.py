@@ -12,8 +12,6 @@ A self-managing cluster with backups and ``--restore-if-empty`` loses all its vo
   They stay for as long as no later snapshot is intact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 

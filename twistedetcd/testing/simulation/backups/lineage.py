@@ -1,7 +1,5 @@
 """The true history of a cluster or of a clone, as its members applied it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

@@ -3,8 +3,6 @@ Checks the rule of backups: a restore gives exactly the state that the cluster h
 it fails and names the nearest points that it can give.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A backup target in memory, with injectable faults."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from random import Random

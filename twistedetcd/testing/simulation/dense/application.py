@@ -1,7 +1,5 @@
 """An application in the member's process, whose next call begins inside the callback of the last."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Faults that make the rare jobs frequent: absences that end in a snapshot, and stops during other jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from twistedetcd.testing.simulation.cluster import Cluster

@@ -1,7 +1,5 @@
 """A client that keeps writing, changing users and starting maintenance jobs, on every member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Counts how often each pair of a member's storage jobs is in progress at the same time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from enum import StrEnum, auto

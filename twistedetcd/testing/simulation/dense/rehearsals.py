@@ -18,8 +18,6 @@ index. That finds what the installation of a snapshot has left behind. Such a vi
 ``has in memory``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Runs an ordinary seed with dense maintenance."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack

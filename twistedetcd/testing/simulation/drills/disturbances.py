@@ -1,7 +1,5 @@
 """The disturbances. Each one marks the calls that it reaches; one that marks none may fail none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 

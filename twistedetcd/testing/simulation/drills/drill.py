@@ -1,7 +1,5 @@
 """One drill: load on the leader and a follower, a disturbance, and the check of every call's outcome."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

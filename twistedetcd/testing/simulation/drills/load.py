@@ -1,7 +1,5 @@
 """The clients of one member during a drill. They never retry, and record every call."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

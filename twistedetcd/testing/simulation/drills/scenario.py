@@ -1,7 +1,5 @@
 """Runs one drill after another on a simulated cluster with users and slow links."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import cycle

@@ -1,7 +1,5 @@
 """The permanent learner of a simulated year, which is added by hand and does not manage itself."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine

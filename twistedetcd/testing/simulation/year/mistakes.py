@@ -1,7 +1,5 @@
 """The large mistakes of a simulated year. The user only writes and deletes keys to recover from them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

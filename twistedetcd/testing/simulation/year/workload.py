@@ -1,7 +1,5 @@
 """The requests of a simulated year, whose data has the shapes that leave pages partly full."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from random import Random
 
