@@ -27,5 +27,4 @@ for observer in log.theLogPublisher.observers:
         log.addObserver(log.FileLogObserver(open("worker.log", "a", errors="backslashreplace")).emit)  # noqa: SIM115
         # Each worker has its own directory, in which Hypothesis would analyze the whole source again.
         os.environ.setdefault("HYPOTHESIS_STORAGE_DIRECTORY", os.path.abspath("../.hypothesis"))
-        if hasattr(gc, "set_threshold"):  # not on PyPy
-            gc.set_threshold(10_000)  # Simulations allocate much, and a worker has a large heap to traverse.
+        gc.set_threshold(10_000)  # Simulations allocate much, and a worker has a large heap to traverse.

@@ -1,10 +1,8 @@
 """Finds the objects that only the cyclic garbage collector can free."""
 
 import gc
-import platform
 from collections.abc import Iterator
 from types import FrameType, FunctionType, MethodType
-from unittest import SkipTest
 
 BUFFER_BYTES_MIN = 1024
 """Strings of this size count as buffers."""
@@ -12,8 +10,6 @@ BUFFER_BYTES_MIN = 1024
 
 def stop_collector(case) -> None:
     """Turn the collector off for a test, and exempt existing objects, which makes collections quick."""
-    if platform.python_implementation() != "CPython":
-        raise SkipTest("needs reference counting")
     gc.disable()
     case.addCleanup(gc.enable)
     gc.collect()

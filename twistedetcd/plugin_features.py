@@ -86,7 +86,7 @@ def has_feature[FeatureT](plugin: object, protocol: Callable[..., FeatureT]) -> 
     """
     Return whether a plugin has a value other than ``None`` for each attribute of one of these protocols.
 
-    `isinstance` cannot replace this: since Python 3.12, it misses what a wrapper forwards in ``__getattr__``.
+    `isinstance` cannot replace this: it misses what a wrapper forwards in ``__getattr__``.
     ``protocol`` is annotated as a callable, because mypy refuses an abstract class for ``type[...]``.
     """
     return all(getattr(plugin, name, None) is not None for name in _attribute_names(protocol))

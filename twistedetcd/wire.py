@@ -4,7 +4,7 @@ Conversion between Raft data types and their raftpb encoding.
 The bytes are those that etcd writes: fields in the order of their numbers, scalars even when zero, bytes only
 when not empty. Entries, hard states and messages are on the hot path, so their usual shapes are handled by
 hand; everything else goes through the generated classes.  Decoding all messages with protobuf would take
-7% more CPU time for a put through a follower, and much more without its C extension, as on musl and PyPy.
+7% more CPU time for a put through a follower, and much more without its C extension, as on musl.
 """
 
 import re

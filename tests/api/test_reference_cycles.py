@@ -2,9 +2,7 @@
 
 import gc
 import itertools
-import platform
 import weakref
-from unittest import skipIf
 
 from twisted.internet.task import Clock
 
@@ -51,7 +49,6 @@ def postpone_each_read(case):
 
 
 class ReferenceCycleTests(APICase):
-    @skipIf(platform.python_implementation() != "CPython", "needs reference counting")
     def test_ended_calls_are_freed_without_the_garbage_collector(self):
         gc.disable()
         self.addCleanup(gc.enable)

@@ -120,7 +120,6 @@ class Disk:
         for path in filter(Path.is_file, Path(directory).rglob("*")):
             self.files[str(path)].write(Write(0, path.read_bytes()), is_synced=True)
         self.stdout_lines: list[str] = []
-        self._process: str | None = None
         self._positions: dict[str, int] = {}
         self._synchronous: set[str] = set()
 
@@ -129,8 +128,7 @@ class Disk:
         found = _CALL.match(line)
         if found is None or (int(found[4]) < 0 and found[2] not in SYNCS):
             return
-        process, call, arguments, result = found[1], found[2], found[3], int(found[4])
-        self._process = self._process or process
+        call, arguments, result = found[2], found[3], int(found[4])
         texts = [bytes.fromhex(text.replace("\\x", "")) for text in _TEXT.findall(arguments)]
         if call in ("unlink", "rename"):
             paths = [text.decode() for text in texts]
@@ -146,8 +144,6 @@ class Disk:
             return
         descriptor, path = annotated[1], _unescape_path(annotated[2])
         if call == "write" and descriptor == "1":
-            if process != self._process:
-                return  # the output of a child process: PyPy runs `uname`
             self.stdout_lines += texts[0].decode().split()
         elif path in self.files:
             self._apply_file_call(call, descriptor, path, arguments, texts, result)

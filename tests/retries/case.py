@@ -2,6 +2,7 @@
 
 import gc
 import threading
+import tracemalloc
 from collections import Counter
 from random import Random
 
@@ -83,8 +84,6 @@ class RetryMixin:
                 because tracemalloc does not see the memory that protobuf and OpenSSL would keep in it.
         """
         stop_collector(self)
-        import tracemalloc  # PyPy, which has skipped the test by now, lacks it.
-
         lines = Counter()
 
         def count_line(event):

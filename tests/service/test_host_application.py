@@ -1,6 +1,9 @@
 """A busy or careless application does not disable its embedded member."""
 
 import asyncio
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 from twisted.application.service import Service
@@ -123,6 +126,13 @@ class LibraryTests(ServiceCase):
         with captured_logs() as events:
             await self.started()
         self.assertIn(checksum.SLOW_CHECKSUM_ADVICE, [event["log_format"] for event in events])
+
+    def test_member_refuses_to_start_without_the_compiled_key_index(self):
+        command = [Path(sys.executable).with_name("twistedetcd"), f"--data-dir={self.directory}"]
+        environment = {**os.environ, "PURE_PYTHON": "1"}
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+        self.assertEqual(1, done.returncode)
+        self.assertIn("unset PURE_PYTHON", done.stderr)
 
 
 class Child(Service):

@@ -2,8 +2,6 @@
 
 import subprocess
 import sys
-from platform import python_implementation
-from unittest import skipIf
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -19,7 +17,6 @@ class ChecksumTests(SynchronousTestCase):
         self.assertEqual({0x46DD794E}, {crc32c(data[at:], crc32c(data[:at])) for at in range(33)})
 
 
-@skipIf(python_implementation() == "PyPy", "PyPy does not use google-crc32c")
 class MissingExtensionTests(SynchronousTestCase):
     def run_without(self, *modules):
         program = (

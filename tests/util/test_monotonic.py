@@ -1,6 +1,5 @@
 """Timers fire when they are due, however the wall clock is changed."""
 
-import gc
 import threading
 import time
 import weakref
@@ -234,7 +233,6 @@ class MonotonicTimersTests(TimersCase):
         held = weakref.ref(argument)
         self.timers.callLater(60, argument.add, argument, also=argument).cancel()
         del argument
-        gc.collect()  # for PyPy
         self.assertIsNone(held())
 
     def test_reset_and_cancelled_calls_do_not_accumulate_in_the_heap(self) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from heapq import merge
-from itertools import islice
+from itertools import batched, islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -193,7 +193,7 @@ def _sort_and_limit(
     ordered: list[bytes] = []
     ordered_keys: list[Any] = []
     merged = islice(merge(*runs, key=sort_key, reverse=descending), limit)
-    while part := list(islice(merged, SLICE_KEYS)):
+    for part in batched(merged, SLICE_KEYS, strict=False):
         if pace.exhausted():
             yield
         pace.spend(len(part))

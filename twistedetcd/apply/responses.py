@@ -115,8 +115,7 @@ def encode_kvs_chunks(records: Sequence[bytes]) -> list[bytes]:
     """
     Encode records as the ``kvs`` field of a ``RangeResponse``, in chunks suited to HTTP/2 frames.
 
-    A large record is its own chunk, to avoid copying it. Small records are joined in groups, because large
-    allocations trigger a full garbage collection on PyPy.
+    A large record is its own chunk, to avoid copying it. Small records are joined in groups.
     """
     lengths = list(map(len, records))
     if len(records) > 1 and max(lengths) < _KVS_PREFIX_TABLE_SIZE:

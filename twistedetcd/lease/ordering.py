@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import islice
+from itertools import batched
 
 from twistedetcd.interfaces import Work
 
@@ -25,8 +25,7 @@ def sort_by_expiry(leases: Iterable[ExpiryAndLeaseID]) -> Work[Iterator[ExpiryAn
         An iterator over the sorted leases; each step costs little.
     """
     runs: list[list[ExpiryAndLeaseID]] = []
-    rest = iter(leases)
-    while run := list(islice(rest, LEASES_PER_SORT_SLICE)):
+    for run in batched(leases, LEASES_PER_SORT_SLICE, strict=False):
         runs.append(sorted(run))
         if len(run) < LEASES_PER_SORT_SLICE:
             break

@@ -31,8 +31,8 @@ make to the state that the process shares:
 Only the programs that own their process change anything else:
 
 - ``twistd etcd`` and ``twistedetcd`` (``tap.py``, ``launcher.py``, ``cli/daemon``): signal handlers,
-  ``faulthandler``, exit handlers, log observers, the garbage collector, ``malloc``, PyPy's JIT, the limit on
-  open files, the process title, the reactor and ``sys.argv``.
+  ``faulthandler``, exit handlers, log observers, the garbage collector, ``malloc``, the limit on open files,
+  the process title, the reactor and ``sys.argv``.
 - ``twistedetcdctl`` and ``twistedetcdutl`` (``cli/``, ``util/effective_user``): signal handlers, log
   observers, the garbage collector, Twisted's import of pyOpenSSL, the encoding of standard output and the
   effective user.

@@ -2,7 +2,6 @@
 
 import warnings
 from importlib.util import find_spec
-from platform import python_implementation
 
 __all__ = ["IS_COMPILED", "SLOW_CHECKSUM_ADVICE", "crc32c", "crc32c_of"]
 
@@ -13,9 +12,7 @@ SLOW_CHECKSUM_ADVICE = (
 
 
 def _has_google_extension() -> bool:
-    """Without its wheel, as on musl and PyPy, google-crc32c is about a hundred times slower."""
-    if python_implementation() == "PyPy":
-        return False
+    """Without its wheel, as on musl, google-crc32c is about a hundred times slower."""
     # Its warning of a slow checksum is wrong if crc32c is used instead.
     warnings.filterwarnings("ignore", "As the c extension couldn't be", RuntimeWarning, "google_crc32c$")
     from google_crc32c import implementation

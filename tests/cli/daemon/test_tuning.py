@@ -1,12 +1,10 @@
 """The interpreter settings of a standalone process."""
 
 import ctypes
-from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.cli.daemon import tuning
-from twistedetcd.cli.daemon.tuning import tune_allocator, tune_pypy_jit
+from twistedetcd.cli.daemon.tuning import tune_allocator
 
 
 class MemoryTests(SynchronousTestCase):
@@ -26,18 +24,3 @@ class _FakeLibc:
     def mallopt(self, parameter: int, value: int) -> int:
         self.calls.append((parameter, value))
         return 1
-
-
-class CompilerTests(SynchronousTestCase):
-    """Tuning of the JIT compiler."""
-
-    def test_jit_loop_unrolling_is_disabled_only_on_pypy(self) -> None:
-        parameters: list[str] = []
-        modules = {"pypyjit": SimpleNamespace(set_param=parameters.append)}
-        self.patch(tuning, "import_module", modules.pop)
-        for interpreter, expected in (("CPython", []), ("PyPy", ["rewrite", "heap"])):
-            self.patch(tuning, "python_implementation", lambda name=interpreter: name)
-            tune_pypy_jit()
-            self.assertEqual(
-                expected, [name for name in ("rewrite", "unroll", "heap") if name in str(parameters)]
-            )

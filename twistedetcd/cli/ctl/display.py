@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import batched
 from typing import Any, BinaryIO, NamedTuple
 
 from twistedetcd.cli.errors import EXIT_UNSUPPORTED_OPTION, CommandError
@@ -44,8 +44,7 @@ class Output:
 
     def write_lines(self, lines: Iterable[str]) -> None:
         """Write newline-terminated lines in batches."""
-        rest = iter(lines)
-        while batch := list(islice(rest, _LINES_PER_WRITE)):
+        for batch in batched(lines, _LINES_PER_WRITE, strict=False):
             self.write("\n".join([*batch, ""]))
 
 

@@ -30,12 +30,10 @@ _GC_ALLOCATION_THRESHOLD = 100_000
 
 def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
-    if hasattr(gc, "set_threshold"):  # missing on PyPy
-        gc.set_threshold(_GC_ALLOCATION_THRESHOLD)
+    gc.set_threshold(_GC_ALLOCATION_THRESHOLD)
     with exit_on_broken_pipe(), explaining_missing_unix_modules(lambda text: SystemExit(f"Error: {text}")):
         status = run(sys.argv[1:], os.path.basename(sys.argv[0]))
-    if hasattr(gc, "freeze"):
-        gc.freeze()  # The command has closed its files, so the exit need not search for garbage.
+    gc.freeze()  # The command has closed its files, so the exit need not search for garbage.
     sys.exit(status)
 
 

@@ -115,26 +115,14 @@ class State(Enum):
     CLOSED = auto()
 
 
-# Python 3.11 is slow to look a member up on its class, which each request would do twenty times.
-IDLE = State.IDLE
-RECEIVING = State.RECEIVING
-BLOCKED = State.BLOCKED
-SERVING_API = State.SERVING_API
-SERVING_HTTP = State.SERVING_HTTP
-HALF_CLOSED = State.HALF_CLOSED
-STREAMING = State.STREAMING
-LINGERING = State.LINGERING
-CLOSING = State.CLOSING
-CLOSED = State.CLOSED
-
-_AWAITING_REQUEST = IDLE, RECEIVING, BLOCKED
-_SERVING = SERVING_API, SERVING_HTTP, HALF_CLOSED
-_ENDING = LINGERING, CLOSING, CLOSED
-_PRODUCING = SERVING_API, STREAMING
+_AWAITING_REQUEST = State.IDLE, State.RECEIVING, State.BLOCKED
+_SERVING = State.SERVING_API, State.SERVING_HTTP, State.HALF_CLOSED
+_ENDING = State.LINGERING, State.CLOSING, State.CLOSED
+_PRODUCING = State.SERVING_API, State.STREAMING
 """The states of rule 16."""
-_EVICTABLE = IDLE, HALF_CLOSED
+_EVICTABLE = State.IDLE, State.HALF_CLOSED
 """The states of rules 7 and 13."""
-_ONLY_SENDING = IDLE, BLOCKED, LINGERING, CLOSING
+_ONLY_SENDING = State.IDLE, State.BLOCKED, State.LINGERING, State.CLOSING
 """The states of rule 9, in which nothing remains to be done but to send what is buffered."""
 
 
@@ -198,7 +186,7 @@ class Lifecycle:
         self.transport = transport
         self._clock = clock
         self._port = port
-        self.state = IDLE
+        self.state = State.IDLE
         self.is_send_buffer_full = False
         self.is_last_request = False
         self.unwrapped_transport = _unwrap(transport)
@@ -206,7 +194,7 @@ class Lifecycle:
         self._queued_input = b""
         self._timer = Timer(clock)
         self._lingering_close: LingeringClose | None = None
-        self._enter(IDLE)
+        self._enter(State.IDLE)
 
     @property
     def is_ending(self) -> bool:
@@ -217,7 +205,7 @@ class Lifecycle:
 
     def _enter(self, state: State) -> None:
         """Change the state, or enter the same one again because a buffer has changed."""
-        if self.state is CLOSED:
+        if self.state is State.CLOSED:
             return
         if state in _AWAITING_REQUEST:
             state = self._choose_awaiting_state()
@@ -227,44 +215,44 @@ class Lifecycle:
             self._update_sets(self._port)
         if state not in _ENDING:
             self._pause_or_resume_reading()
-        elif state is CLOSED:
+        elif state is State.CLOSED:
             self._release()
 
     def _choose_awaiting_state(self) -> State:
         if self.is_send_buffer_full:
-            return BLOCKED
-        return RECEIVING if self._parser.has_request_begun or self._queued_input else IDLE
+            return State.BLOCKED
+        return State.RECEIVING if self._parser.has_request_begun or self._queued_input else State.IDLE
 
     def _set_timer(self) -> None:
         state = self.state
         if self._queued_input and self._may_parse():
             self._timer.start(0, self._parse_queued_input)
-        elif state is RECEIVING or (state is IDLE and self._port and self._port.closes_when_idle):
+        elif state is State.RECEIVING or (state is State.IDLE and self._port and self._port.closes_when_idle):
             self._timer.start(REQUEST_STALL_SECONDS, self.loseConnection)
         else:
             self._timer.stop()
 
     def _update_sets(self, port: PortConnections) -> None:
         state = self.state
-        if state is CLOSED:
+        if state is State.CLOSED:
             port.idle.remove(self)
         else:
             (port.idle.add if state in _EVICTABLE else port.idle.discard)(self)
             (port.idle.add_response if state in _ONLY_SENDING else port.idle.discard_response)(self)
         if port.blocked is not None:
-            holds_output = self.is_send_buffer_full and state is not CLOSED
+            holds_output = self.is_send_buffer_full and state is not State.CLOSED
             (port.blocked.add if holds_output else port.blocked.discard)(self)
         if port.reservations is not None and state not in _PRODUCING:
             port.reservations.discard(self)
 
     def _may_parse(self) -> bool:
-        return self.state is IDLE or self.state is RECEIVING or self.state is STREAMING
+        return self.state is State.IDLE or self.state is State.RECEIVING or self.state is State.STREAMING
 
     def _pause_or_resume_reading(self) -> None:
         if self.state in _SERVING:
             should_read = len(self._queued_input) <= PIPELINED_BYTES_MAX
         else:
-            is_stream_behind = self.state is STREAMING and self._parser.request.paused
+            is_stream_behind = self.state is State.STREAMING and self._parser.request.paused
             should_read = not (self.is_send_buffer_full or self._queued_input or is_stream_behind)
         if not should_read:
             self.transport.pauseProducing()  # even if it was paused: `twisted.web` resumes after a response
@@ -283,7 +271,7 @@ class Lifecycle:
     def on_input(self, data: bytes) -> None:
         """Parse, queue or discard what the client has sent."""
         # TLS continues reading until the client closes its side, too.
-        if self.transport.disconnecting or self.state is CLOSED:
+        if self.transport.disconnecting or self.state is State.CLOSED:
             return
         if self._lingering_close is not None:
             self._lingering_close.discard(data)
@@ -294,7 +282,7 @@ class Lifecycle:
             self._parser.parse(data)
             # A whole request has already left these states, without ever starting the timer.
             if self.state in _AWAITING_REQUEST and self._parser.has_request_begun:
-                self._enter(RECEIVING)
+                self._enter(State.RECEIVING)
 
     def _parse_queued_input(self) -> None:
         if self.transport.disconnecting:
@@ -313,9 +301,9 @@ class Lifecycle:
         """Handle the end of the client's input."""
         if self.is_ending or self._parser.request is None:
             self.loseConnection()
-        elif self.state in (SERVING_HTTP, HALF_CLOSED):
+        elif self.state in (State.SERVING_HTTP, State.HALF_CLOSED):
             self.is_last_request = True
-            self._enter(HALF_CLOSED)
+            self._enter(State.HALF_CLOSED)
         else:
             self.abortConnection()
 
@@ -356,14 +344,14 @@ class Lifecycle:
             self.loseConnection()
         elif not self.is_ending:
             self._queued_input = rest + self._queued_input
-            self._enter(IDLE)
+            self._enter(State.IDLE)
 
     def on_rejection(self) -> None:
         """Close the connection so that a client that first sends its whole request can read the response."""
         if self.is_ending or not isinstance(self.unwrapped_transport, Connection):
             self.loseConnection()
             return
-        self._enter(LINGERING)
+        self._enter(State.LINGERING)
         self.transport.unregisterProducer()
         self._lingering_close = LingeringClose(self.unwrapped_transport, self._clock)
         self._lingering_close.start()
@@ -380,19 +368,19 @@ class Lifecycle:
 
     def loseConnection(self) -> None:
         """Close the connection after its buffered output."""
-        if self.state is not CLOSING and self.state is not CLOSED:
-            self._enter(CLOSING)
+        if self.state is not State.CLOSING and self.state is not State.CLOSED:
+            self._enter(State.CLOSING)
             self.transport.unregisterProducer()  # the transport would wait for it
             self.transport.loseConnection()
 
     def abortConnection(self) -> None:
         """Reset the connection, and discard its buffered output."""
-        self._enter(CLOSED)
+        self._enter(State.CLOSED)
         self.transport.abortConnection()
 
     def on_connection_lost(self) -> None:
         """Record that the transport has closed."""
-        self._enter(CLOSED)
+        self._enter(State.CLOSED)
 
 
 def _unwrap(transport: Any) -> Any:

@@ -46,7 +46,7 @@ def call_in_child_process[Result](work: Callable[[], Result]) -> Result:
 
 def _run_child[Result](work: Callable[[], Result]) -> Result | OSError:
     # Under uWSGI or PyInstaller, the executable is the application, which must not start a second time.
-    if not os.path.basename(sys.executable or "").lower().startswith(("python", "pypy")):
+    if not os.path.basename(sys.executable or "").lower().startswith("python"):
         raise RuntimeError(f"{sys.executable} is not a Python interpreter")
     child = subprocess.run(
         [sys.executable, "-P", "-m", __name__, __version__, str(os.getpid())],

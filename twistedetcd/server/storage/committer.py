@@ -78,9 +78,11 @@ class CommitterState(Enum):
     ABORTED = auto()
 
 
-# Looking up an enum member is slow in Python 3.11.
-_IDLE, _COMMITTING, _PAUSING, _PAUSED, _ABORTING, _ABORTED = CommitterState
-_STATE_AFTER_COMMIT = {_COMMITTING: _IDLE, _PAUSING: _PAUSED, _ABORTING: _ABORTED}
+_STATE_AFTER_COMMIT = {
+    CommitterState.COMMITTING: CommitterState.IDLE,
+    CommitterState.PAUSING: CommitterState.PAUSED,
+    CommitterState.ABORTING: CommitterState.ABORTED,
+}
 """The states in which a commit is in flight, and the state that follows each if it succeeds."""
 
 
@@ -159,7 +161,7 @@ class Committer:
         self._activity = activity
         self._batch_interval_timer = Timer(clock)
         self._written_bytes_at_interval = 0
-        self._state = _IDLE
+        self._state = CommitterState.IDLE
         self._commit_failure: Failure | None = None
         self._commit_started_at = -inf
         """When the last commit, or the pause, began."""
@@ -183,12 +185,12 @@ class Committer:
 
     @property
     def _is_aborted(self) -> bool:
-        return self._state in (_ABORTING, _ABORTED)
+        return self._state in (CommitterState.ABORTING, CommitterState.ABORTED)
 
     @property
     def commit_pending_since(self) -> float | None:
         """When the commit or pause that keeps writes from being durable began; ``None`` if there is none."""
-        if self._is_committing or (self._state is _PAUSED and self._write_buffer.operations):
+        if self._is_committing or (self._state is CommitterState.PAUSED and self._write_buffer.operations):
             return self._commit_started_at
         return None
 
@@ -243,13 +245,17 @@ class Committer:
         return done
 
     def _start_batch_commit(self) -> None:
-        if not (self._state is _IDLE and self._write_buffer.operations and self._write_buffer.is_sealable):
+        if not (
+            self._state is CommitterState.IDLE
+            and self._write_buffer.operations
+            and self._write_buffer.is_sealable
+        ):
             return
         self._write_consistent_index()
         operations = self._write_buffer.operations
         batch = self._write_buffer.seal()
         assert batch is not None, "the open batch has operations"
-        self._state = _COMMITTING if self._pause_waiter is None else _PAUSING
+        self._state = CommitterState.COMMITTING if self._pause_waiter is None else CommitterState.PAUSING
         self._activity.on_commit_started(operations)
         self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
@@ -275,7 +281,7 @@ class Committer:
             callback()
         for done in waiting:
             done.callback(None)  # may close the backend
-        if self._state is _PAUSED:
+        if self._state is CommitterState.PAUSED:
             self._grant_pause()
         elif self._next_commit_waiters or self._pause_waiter is not None:
             self._start_batch_commit()
@@ -284,7 +290,7 @@ class Committer:
 
     def _on_commit_failed(self, failure: Failure) -> None:
         self._commit_failure = failure
-        waiting = self._end_commit(_ABORTED)
+        waiting = self._end_commit(CommitterState.ABORTED)
         self._on_fatal_error(failure)  # first, or the member would take a waiter's error for the cause
         self.abort()
         for done in waiting:
@@ -307,15 +313,15 @@ class Committer:
         """
         if self._is_aborted:
             return fail(StoppedError())
-        if self._state is _PAUSED or self._pause_waiter is not None:
+        if self._state is CommitterState.PAUSED or self._pause_waiter is not None:
             return fail(MemberError("cannot pause commits: another job is switching the store"))
         paused = self._pause_waiter = Deferred[None]()
         if self._write_buffer.operations:
             self._start_batch_commit()
-        elif self._state is _COMMITTING:
-            self._state = _PAUSING
+        elif self._state is CommitterState.COMMITTING:
+            self._state = CommitterState.PAUSING
         else:
-            self._state = _PAUSED
+            self._state = CommitterState.PAUSED
             self._grant_pause()
         return paused
 
@@ -335,7 +341,7 @@ class Committer:
         """
         if self._is_aborted:
             raise StoppedError
-        if self._state is not _PAUSED or self._write_buffer.has_sealed_batch:
+        if self._state is not CommitterState.PAUSED or self._write_buffer.has_sealed_batch:
             raise MemberError(
                 "refused to switch to the new store, because a commit may still write to the old one; "
                 "no data was lost; please report this as a bug"
@@ -343,9 +349,9 @@ class Committer:
 
     def resume(self) -> None:
         """Resume commits after `flush_and_pause`. The buffered writes may have been discarded meanwhile."""
-        if self._state is not _PAUSED:
+        if self._state is not CommitterState.PAUSED:
             return
-        self._state = _IDLE
+        self._state = CommitterState.IDLE
         if self._write_buffer.operations:
             self._start_batch_commit()
             return
@@ -355,7 +361,7 @@ class Committer:
 
     def abort(self) -> None:
         """Begin no further commit, and fail the waiters for one. A commit in flight completes."""
-        self._state = _ABORTING if self._is_committing else _ABORTED
+        self._state = CommitterState.ABORTING if self._is_committing else CommitterState.ABORTED
         self._batch_interval_timer.stop()
         waiting, self._next_commit_waiters = self._next_commit_waiters, []
         if self._pause_waiter is not None:
