@@ -24,6 +24,7 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
+from twistedetcd.raft.types import SnapshotRecord as SnapshotRecord
 from twistedetcd.util.varint import (
     LOW_14_BITS_MASK,
     SMALL_VARINTS,
@@ -401,14 +402,6 @@ def decode_snapshot_envelope(data: bytes) -> SnapshotEnvelope:
     """
     envelope = _parse_protobuf(snap_pb2.snapshot, data, "snapshot file")
     return SnapshotEnvelope(envelope.crc, envelope.data)
-
-
-class SnapshotRecord(NamedTuple):
-    """A WAL snapshot record (walpb.Snapshot); ``conf_state`` is ``None`` only at index 0."""
-
-    index: int  # type: ignore[assignment]  # hides tuple.index
-    term: int
-    conf_state: ConfState | None = None
 
 
 def encode_snapshot_record(record: SnapshotRecord) -> bytes:

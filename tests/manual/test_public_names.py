@@ -1,13 +1,21 @@
 """The Python names that the README, the manual and the examples show exist, and public-api.md lists them."""
 
 import ast
+import inspect
+import pydoc
 import re
+import sys
+import typing
 from pkgutil import resolve_name
 from types import ModuleType
+from unittest.mock import create_autospec
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.manual import DOCS, programs
+from twistedetcd import EtcdClient, aio, sync
+from twistedetcd.client.lock import Lock
+from twistedetcd.pb.kv_pb2 import KeyValue
 
 
 def imported_names(source):
@@ -60,6 +68,55 @@ def resolve(name):
 def module_of(name):
     """Return the longest part of a dotted name that is a module."""
     return name if isinstance(resolve(name), ModuleType) else module_of(name.rpartition(".")[0])
+
+
+def public_objects():
+    """Yield what public-api.md lists, what its modules export, and what the Twisted client returns."""
+    for modules, names in listed_rows(DOCS.parent):
+        for module in map(resolve_name, modules):
+            exported = getattr(module, "__all__", ())
+            yield from (getattr(module, name) for name in {*names, *exported} if hasattr(module, name))
+    # The Twisted client returns classes with the names of the blocking client's.
+    for name, module in list(sys.modules.items()):
+        if name.startswith("twistedetcd.client."):
+            yield from (value for key, value in vars(module).items() if key in sync.__all__)
+
+
+def with_methods(thing):
+    """Yield a class or a function, and a class's constructor, public methods and properties."""
+    if inspect.isclass(thing) or inspect.isfunction(thing):
+        yield thing
+    if inspect.isclass(thing):
+        for name, member in inspect.getmembers_static(thing):
+            function = getattr(member, "fget", getattr(member, "__func__", member))
+            is_public = name == "__init__" or not name.startswith("_")
+            if is_public and inspect.isfunction(function) and function.__module__.startswith("twistedetcd"):
+                yield function
+
+
+class IntrospectionTests(SynchronousTestCase):
+    def test_type_hints_signature_and_help_work_on_every_public_name(self):
+        things = {one for thing in public_objects() for one in with_methods(thing)}
+        self.assertLessEqual({sync.serve, aio.Client.put, Lock.acquire}, things)
+        for thing in things:
+            try:
+                typing.get_type_hints(thing)
+                if inspect.isfunction(thing):
+                    inspect.signature(thing)
+            except (NameError, TypeError, AttributeError) as error:
+                self.fail(f"{thing.__module__}.{thing.__qualname__}: {error}")
+        self.assertIn("Run a member in a background thread", pydoc.render_doc(sync.serve))
+
+    def test_forwarded_method_has_the_hints_of_the_twisted_clients_without_the_deferred(self):
+        for client in (sync.Client, aio.Client):
+            hints = typing.get_type_hints(client.get)
+            self.assertEqual(KeyValue | None, hints["return"])
+            self.assertEqual(typing.get_type_hints(EtcdClient.get)["key"], hints["key"])
+            self.assertEqual(hints["return"], inspect.signature(client.get).return_annotation)
+
+    def test_every_client_can_be_mocked_with_its_signatures(self):
+        for client in (EtcdClient, sync.Client, aio.Client):
+            self.assertRaises(TypeError, create_autospec(client, instance=True).get)
 
 
 class PublicNameTests(SynchronousTestCase):

@@ -1,19 +1,16 @@
 """The creation of an expiring key, whose lease shows which of several competing calls has created it."""
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 
+import twistedetcd
 from twistedetcd.client.lease import LEASE_GRANT_RPC_PATH, discard_lease
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.errors import EtcdError, UnsentError
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.util.waiters import OneShotSignal
-
-if TYPE_CHECKING:
-    from twistedetcd.client.client import EtcdClient
 
 
 class Revocations:
@@ -43,7 +40,9 @@ class Revocations:
                 await ended.wait()
 
 
-async def create_expiring_key(client: EtcdClient, key: bytes, value: bytes, grant: LeaseGrantRequest) -> bool:
+async def create_expiring_key(
+    client: twistedetcd.EtcdClient, key: bytes, value: bytes, grant: LeaseGrantRequest
+) -> bool:
     """
     Put an absent key with a new lease, and return whether this call has created the key.
 
@@ -68,7 +67,9 @@ async def create_expiring_key(client: EtcdClient, key: bytes, value: bytes, gran
     return is_created
 
 
-async def _create_or_find_out(client: EtcdClient, key: bytes, value: bytes, lease_id: int) -> bool:
+async def _create_or_find_out(
+    client: twistedetcd.EtcdClient, key: bytes, value: bytes, lease_id: int
+) -> bool:
     try:
         return await client.create(key, value, lease_id)
     except EtcdError as error:

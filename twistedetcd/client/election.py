@@ -2,10 +2,10 @@
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
+import twistedetcd
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     Holder,
@@ -26,9 +26,6 @@ from twistedetcd.pb.queues import (
     first_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import RangeResponse
-
-if TYPE_CHECKING:
-    from twistedetcd.client.client import EtcdClient
 
 
 class Leadership(Holder):
@@ -64,7 +61,9 @@ class Election:
         ttl_seconds: The lease TTL, which is the failover time after a leader dies.
     """
 
-    def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> None:
+    def __init__(
+        self, client: twistedetcd.EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS
+    ) -> None:
         self._client = client
         self._election_name = name
         self._lease_ttl_seconds = ttl_seconds

@@ -1,15 +1,11 @@
 """The renewal of an expiring key, whose lease no client keeps alive."""
 
-from typing import TYPE_CHECKING
-
+import twistedetcd
 from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest
 
-if TYPE_CHECKING:
-    from twistedetcd.client.client import EtcdClient
 
-
-async def renew_lease_of_key(client: EtcdClient, key: bytes) -> bool:
+async def renew_lease_of_key(client: twistedetcd.EtcdClient, key: bytes) -> bool:
     """Renew the lease that a key has, and return whether it had one that was alive."""
     ended_lease_id = 0
     while True:

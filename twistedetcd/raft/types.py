@@ -66,6 +66,14 @@ class Snapshot(NamedTuple):
     data: bytes = b""
 
 
+class SnapshotRecord(NamedTuple):
+    """A WAL snapshot record (walpb.Snapshot); ``conf_state`` is ``None`` only at index 0."""
+
+    index: int  # type: ignore[assignment]  # hides tuple.index
+    term: int
+    conf_state: ConfState | None = None
+
+
 class ConfChangeType(IntEnum):
     """The operation that a configuration change performs on one member."""
 

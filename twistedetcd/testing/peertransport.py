@@ -52,6 +52,7 @@ from twistedetcd.interfaces import (
     IRaftReceiver,
     IRecipientChecker,
 )
+from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.receiver import CheckingReceiver, FakeDBSnapshot, RecordingReceiver, RecordingSink
@@ -61,7 +62,6 @@ from twistedetcd.testing.transport_host import SimulatedTCPNetwork, TransportHos
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 
-    from twistedetcd.peers.port import PeerNetwork
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 

@@ -12,11 +12,12 @@ That key is deleted in one of four ways:
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
+import twistedetcd
 from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH, Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.txn import Key, delete, get, put
@@ -25,9 +26,6 @@ from twistedetcd.errors import EtcdError, JobLostError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse
 from twistedetcd.util.waiters import OneShotSignal
-
-if TYPE_CHECKING:
-    from twistedetcd.client.client import EtcdClient
 
 JOBS_SEGMENT, CLAIMS_SEGMENT, UNCOUNTED_SEGMENT = b"jobs/", b"claims/", b"uncounted/"
 COUNT_DELAY_SECONDS = 0.5
@@ -52,7 +50,7 @@ class Claim:
     """
 
     def __init__(
-        self, client: EtcdClient, queue_prefix: bytes, job_ids: Sequence[bytes], lease: Lease
+        self, client: twistedetcd.EtcdClient, queue_prefix: bytes, job_ids: Sequence[bytes], lease: Lease
     ) -> None:
         self.lease = lease
         self._client = client

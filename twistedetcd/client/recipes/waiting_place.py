@@ -1,19 +1,16 @@
 """An idle consumer's place in the line of a work queue, which a polling worker keeps between its takes."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+import twistedetcd
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import enqueue_and_wait_until_first
 from twistedetcd.errors import EtcdError
 from twistedetcd.util.waiters import OneShotSignal
-
-if TYPE_CHECKING:
-    from twistedetcd.client.client import EtcdClient
 
 RESERVATION_SECONDS = 30
 """How long a place is kept for the next take after a timeout."""
@@ -34,7 +31,7 @@ class WaitingPlace:
 
     def __init__(
         self,
-        client: EtcdClient,
+        client: twistedetcd.EtcdClient,
         line_name: bytes,
         lease: Lease,
         wait_for_free_job: Callable[[], Awaitable[None]],
@@ -47,7 +44,7 @@ class WaitingPlace:
         self._turn: OneShotSignal | None = None
 
     @staticmethod
-    def resume_reserved(client: EtcdClient, line_name: bytes) -> WaitingPlace | None:
+    def resume_reserved(client: twistedetcd.EtcdClient, line_name: bytes) -> WaitingPlace | None:
         """Return a place that the client has reserved in a line, if any, and end the reservation."""
         place = next((one for one in client._reserved_places if one._line_name == line_name), None)
         if place is not None:

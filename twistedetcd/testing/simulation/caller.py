@@ -1,6 +1,7 @@
 """Send a simulated client's requests and record their outcomes."""
 
-from typing import TYPE_CHECKING, Any
+from random import Random
+from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
@@ -12,13 +13,9 @@ from twistedetcd.pb.services import METHODS, Method
 from twistedetcd.testing.checks import Operation, Refused, Unknown, Watch, outcome
 from twistedetcd.testing.encodings import noncanonical_encoding
 from twistedetcd.testing.simulation.calls import CONNECTION_REFUSED, ClientCall, Header, NetworkConditions
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from twistedetcd.testing.simulation.machine import Machine
-    from twistedetcd.testing.simulation.world import World
-    from twistedetcd.util.call_heap import TimedCall
+from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.world import World
+from twistedetcd.util.call_heap import TimedCall
 
 __all__ = ["CallOutcome", "Caller", "Record"]
 

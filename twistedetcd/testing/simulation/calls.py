@@ -7,16 +7,14 @@ Messages in either direction may be delayed or lost. A loss breaks the stream, s
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twistedetcd.api.calls import NonGRPCCall, parse_call_metadata
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Receiver, Request
-
-if TYPE_CHECKING:
-    from twistedetcd.testing.simulation.machine import Machine
-    from twistedetcd.testing.simulation.process import MemberProcess
-    from twistedetcd.testing.simulation.world import World
+from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.world import World
 
 __all__ = ["ClientCall", "Header", "NetworkConditions", "OneWayRPCChannel", "ServerSideCall"]
 
