@@ -52,12 +52,7 @@ install_conda_packages() {
 }
 
 # Without pins, an older release with a wheel is better than the newest one, which would need a compiler.
-pip_install() {
-    # The exception is lmdb 1.7, whose wheel for any platform has no compiled code and cannot be imported.
-    # setup.cfg allows 1.7, because its other wheels work.
-    "$python" -c 'import lmdb' >/dev/null 2>&1 || set -- "$@" 'lmdb != 1.7.*'
-    "$python" -m pip --disable-pip-version-check --quiet install --prefer-binary "$@"
-}
+pip_install() { "$python" -m pip --disable-pip-version-check --quiet install --prefer-binary "$@"; }
 
 # Unlike --constraint, the variables also pin what pip needs to build a package. Older pips read only the first.
 pip_install_pinned() (
@@ -69,28 +64,14 @@ pip_install_pinned() (
     pip_install "$@"
 )
 
-is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
+is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' >/dev/null 2>&1; }
 
-# Debian's Pythons lack ensurepip without a further package, and venv would leave an incomplete directory.
-has_ensurepip() { "$1" -c 'import ensurepip' >/dev/null 2>&1; }
-
-provide_ensurepip() { has_ensurepip "$1" || { install_debian_packages python3-venv && has_ensurepip "$1"; }; }
-
-# Prints a usable python3.N from PATH. Those that constraints.txt covers come first, and the last of them needs a compiler.
-find_versioned_python() (
-    IFS=:
-    for version in 14 13 12 11 15 '[1-9][0-9]'; do
-        for directory in $PATH; do
-            for candidate in "$directory"/python3.$version; do
-                if is_new_enough "$candidate" && has_ensurepip "$candidate"; then
-                    echo "$candidate"
-                    return
-                fi
-            done
-        done
+# Python 3.14 comes first, because BTrees has no wheel for a later one.
+find_python() {
+    for name in python3.14 python3 python3.15; do
+        is_new_enough $name && echo $name && return
     done
-    false
-)
+}
 
 fail() {
     echo "$1" >&2
@@ -125,19 +106,12 @@ step_venv() {
             return
         }
     elif [ -e "$python" ] && ! is_unused; then
-        fail "$VENV has no Python 3.11 or later, but may hold your own files: remove it, or choose another VENV."
+        fail "$VENV has no Python 3.14 or later, but may hold your own files: remove it, or choose another VENV."
     fi
-    if [ $# -gt 0 ]; then
-        base=$1
-        is_new_enough "$base" || fail "$base is not Python 3.11 or later: install one, and give its name or path as PYTHON."
-        provide_ensurepip "$base" ||
-            fail "$base has no ensurepip: install its venv package, such as python3-venv, then run make again."
-    elif is_new_enough python3 && provide_ensurepip python3; then
-        base=python3
-    else
-        base=$(find_versioned_python) ||
-            fail 'Install Python 3.11 or later with its venv module (python3-venv on Debian), then run make again.'
-    fi
+    base=${1:-$(find_python)} || fail 'Install Python 3.14 as README.md describes, then run make again.'
+    is_new_enough "$base" || fail "$base is not Python 3.14 or later: install one, and give its name or path as PYTHON."
+    # Debian has ensurepip in a further package. If that stays missing, venv names it.
+    "$base" -c 'import ensurepip' 2>/dev/null || install_debian_packages "${base##*/}-venv" || true
     "$base" -m venv --clear "$VENV" || {
         rm -rf "$VENV"
         fail "$base could not create $VENV: see above."

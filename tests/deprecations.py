@@ -37,8 +37,7 @@ def are_deprecations_errors():
     if Path(find_spec("twistedetcd").origin).resolve().parents[1] != ROOT.resolve():
         return False  # Some tests run on an earlier release, whose warnings can no longer be fixed.
     return bool(os.environ.get("DEPRECATIONS_ARE_ERRORS")) or (
-        sys.implementation.name == "cpython"
-        and sys.version_info < FIRST_UNPINNED_PYTHON
+        sys.version_info < FIRST_UNPINNED_PYTHON
         and has_pinned_versions((ROOT / "constraints.txt").read_text())
     )
 

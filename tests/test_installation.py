@@ -11,16 +11,12 @@ from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SynchronousTestCase
 
 ROOT = Path(__file__).parents[1]
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+PYTHONS = ("3.14", "3.15")
 
 
-def requirements(text, version, implementation="CPython"):
-    """Return the requirements in a text that apply to an interpreter, by name."""
-    environment = {
-        "python_version": version,
-        "python_full_version": f"{version}.0",
-        "platform_python_implementation": implementation,
-    }
+def requirements(text, version):
+    """Return the requirements in a text that apply to a version of Python, by name."""
+    environment = {"python_version": version, "python_full_version": f"{version}.0"}
     parsed = [Requirement(line) for line in text.splitlines() if line and not line.startswith("#")]
     return {
         canonicalize_name(one.name): one
@@ -45,9 +41,8 @@ class ConstraintTests(SynchronousTestCase):
                     self.assertEqual("==", pin.operator)
                     self.assertIn(pin.version, requirement.specifier, f"{name}: run `make constraints`")
 
-    def test_nothing_is_pinned_on_other_interpreters(self):
+    def test_nothing_is_pinned_on_an_untested_python(self):
         self.assertEqual({}, requirements(self.pins, "3.16"))
-        self.assertEqual({}, requirements(self.pins, "3.11", "PyPy"))
 
 
 class ScriptCase(SynchronousTestCase):
@@ -102,12 +97,6 @@ class PackageTests(ScriptCase):
         self.fake("python", 'echo "$*"')
         self.assertIn("--prefer-binary", self.install("pip", "package", constraints="").stdout)
 
-    def test_lmdb_1_7_is_excluded_unless_a_working_lmdb_is_installed(self):
-        for import_status, is_excluded in ((0, False), (1, True)):
-            self.fake("python", f'[ "$2" != "import lmdb" ] || exit {import_status}; echo "$*"')
-            arguments = self.install("pip", "package", constraints="").stdout
-            self.assertEqual(is_excluded, "lmdb != 1.7.*" in arguments, arguments)
-
     def test_rust_is_not_compiled_only_to_match_a_pin(self):
         self.fake("python", 'echo "$*"; false')
         pinned, _, unpinned = self.install("pip", "package").stdout.splitlines()
@@ -148,7 +137,7 @@ class InterpreterTests(ScriptCase):
         self.fake(
             name,
             f"""case "$*" in
-            *version_info*) [ {minor} -ge 11 ] ;;
+            *version_info*) [ {minor} -ge 14 ] ;;
             *ensurepip*) {str(has_ensurepip).lower()} ;;
             '-m venv --clear .venv')
                 rm -rf .venv; mkdir -p .venv/bin; cp "$0" .venv/bin/python; touch .venv/pyvenv.cfg
@@ -182,100 +171,97 @@ class InterpreterTests(ScriptCase):
         [sentence] = [line for line in done.stderr.splitlines() if "***" not in line]  # make's own line
         self.assertIn(advice, sentence)
 
-    def test_python3_is_used_if_it_is_new_enough(self):
-        self.fake_interpreter("python3", 11)
+    def test_python_with_a_wheel_of_every_library_is_preferred(self):
+        self.fake_interpreter("python3", 15)
         self.fake_interpreter("python3.14", 14)
-        self.assert_uses(11)
+        self.assert_uses(14)
 
-    def test_old_python3_is_replaced_by_one_that_runs_and_has_ensurepip(self):
-        self.fake_interpreter("python3", 9)
-        self.fake("python3.14", "echo 'pyenv: python3.14: command not found' >&2; exit 127")
-        self.fake_interpreter("python3.13", 13, has_ensurepip=False)
-        self.fake_interpreter("python3.12", 12)
-        self.assert_uses(12)
-
-    def test_pyenv_without_the_python_of_the_checkout_falls_back_to_its_global_one(self):
-        self.fake_interpreter("global", 13)
-        self.fake("pyenv", '[ "$PWD" = / ] && echo 3.13')
-        self.fake("python3", '[ "$PYENV_VERSION" = 3.13 ] && exec global "$@"')
-        self.assert_uses(13)
-
-    def test_python3_without_ensurepip_is_replaced_too(self):
-        self.fake_interpreter("python3", 12, has_ensurepip=False)
-        self.fake_interpreter("python3.11", 11)
-        self.assert_uses(11)
-
-    def test_every_python_with_pins_is_preferred_to_one_without(self):
-        self.fake_interpreter("python3.10", 10)
-        self.fake_interpreter("python3.16", 16)
-        for version in PYTHONS:
-            minor = int(version.removeprefix("3."))
-            self.fake_interpreter(f"python{version}", minor)
-            self.assert_uses(minor)
-            (self.home / f"bin/python{version}").unlink()
-            shutil.rmtree(self.venv)
+    def test_python3_is_used_if_it_is_new_enough(self):
+        self.fake_interpreter("python3", 16)
         self.assert_uses(16)
 
+    def test_old_python3_is_replaced_by_one_that_runs(self):
+        self.fake_interpreter("python3", 13)
+        self.fake("python3.14", "echo 'pyenv: python3.14: command not found' >&2; exit 127")
+        self.fake_interpreter("python3.15", 15)
+        self.assert_uses(15)
+
+    def test_pyenv_without_the_python_of_the_checkout_falls_back_to_its_global_one(self):
+        self.fake_interpreter("global", 15)
+        self.fake("pyenv", '[ "$PWD" = / ] && echo 3.15')
+        self.fake("python3", '[ "$PYENV_VERSION" = 3.15 ] && exec global "$@"')
+        self.assert_uses(15)
+
+    def test_root_gets_debians_package_of_a_missing_ensurepip(self):
+        self.fake("id", "echo 0")
+        self.fake_interpreter("python3.14", 14, has_ensurepip=False)
+        self.assert_uses(14)
+        self.assertEqual("apt-get -qq -y install --no-install-recommends python3.14-venv", self.commands()[1])
+
     def test_lack_of_a_usable_python_takes_one_sentence_and_leaves_no_environment(self):
-        self.fake_interpreter("python3", 9)
-        self.fake_interpreter("python3.10", 10)
-        self.assert_refused("Install Python 3.11 or later")
+        self.fake_interpreter("python3", 11)
+        self.fake_interpreter("python3.13", 13)
+        self.assert_refused("Install Python 3.14")
         self.assertFalse(self.venv.exists())
 
     def test_explicit_python_is_never_replaced(self):
-        self.fake_interpreter("python3", 13)
-        self.fake_interpreter("old", 10)
-        self.fake_interpreter("partial", 12, has_ensurepip=False)
-        self.assert_refused("old is not Python 3.11 or later", "old")
-        self.assert_refused("absent is not Python 3.11 or later", "absent")
-        self.assert_refused("partial has no ensurepip", "partial")
+        self.fake_interpreter("python3", 14)
+        self.fake_interpreter("old", 13)
+        self.assert_refused("old is not Python 3.14 or later", "old")
+        self.assert_refused("absent is not Python 3.14 or later", "absent")
         self.assertFalse(self.venv.exists())
 
     def test_environment_that_could_not_be_completed_is_removed(self):
-        self.fake_interpreter("python3", 13, venv_status=1)
+        self.fake_interpreter("python3", 14, venv_status=1)
         self.assert_refused("could not create .venv")
         self.assertFalse(self.venv.exists())
 
     def test_environment_with_an_old_python_is_rebuilt(self):
-        self.leave_environment(9)
-        self.fake_interpreter("new", 13)
-        self.assert_uses(13, "new")
+        self.leave_environment(13)
+        self.fake_interpreter("new", 14)
+        self.assert_uses(14, "new")
 
     def test_environment_that_works_is_kept(self):
-        self.leave_environment(11)
-        self.fake_interpreter("python3", 13)
-        self.assert_uses(11)
+        self.leave_environment(15)
+        self.fake_interpreter("python3", 14)
+        self.assert_uses(15)
 
     def test_explicit_python_replaces_that_of_an_environment_without_packages(self):
         self.leave_environment(15)
         (self.venv / "lib/python3.15/site-packages/pip").mkdir(parents=True)
-        self.fake_interpreter("new", 13)
-        self.assert_uses(13, "new")
+        self.fake_interpreter("new", 14)
+        self.assert_uses(14, "new")
 
     def test_environment_with_packages_is_kept_with_a_notice_despite_an_explicit_python(self):
-        self.leave_environment(11)
-        (self.venv / "lib/python3.11/site-packages/flask").mkdir(parents=True)
-        self.fake_interpreter("new", 13)
+        self.leave_environment(15)
+        (self.venv / "lib/python3.15/site-packages/flask").mkdir(parents=True)
+        self.fake_interpreter("new", 14)
         self.assertIn("To use new instead, remove it", self.make("new").stderr)
-        self.assert_uses(11, "new")
+        self.assert_uses(15, "new")
 
     def test_old_environment_with_anything_of_the_users_is_not_removed(self):
-        self.fake_interpreter("python3", 13)
-        for name in ("app", ".git", "lib/python3.9/site-packages/flask"):
-            self.leave_environment(9)
+        self.fake_interpreter("python3", 14)
+        for name in ("app", ".git", "lib/python3.13/site-packages/flask"):
+            self.leave_environment(13)
             (self.venv / name).mkdir(parents=True)
             self.assert_refused("may hold your own files")
             self.assertTrue((self.venv / name).exists())
 
+    def test_old_environment_is_refused_even_after_a_complete_installation(self):
+        self.leave_environment(13)
+        (self.venv / "run.stamp").touch()
+        self.fake_interpreter("python3", 14)
+        self.assert_refused(".venv has no Python 3.14 or later")
+
     def test_old_environment_behind_a_symbolic_link_is_not_removed(self):
-        self.leave_environment(9)
+        self.leave_environment(13)
         self.venv.symlink_to(self.venv.rename(self.home / "shared"))
-        self.fake_interpreter("python3", 13)
+        self.fake_interpreter("python3", 14)
         self.assert_refused("may hold your own files")
 
     def test_old_installation_that_is_no_virtual_environment_is_not_removed(self):
-        self.leave_environment(9)
+        self.leave_environment(13)
         (self.venv / "pyvenv.cfg").unlink()
-        self.fake_interpreter("python3", 13)
+        self.fake_interpreter("python3", 14)
         self.assert_refused("may hold your own files")
         self.assertTrue((self.venv / "bin/python").exists())

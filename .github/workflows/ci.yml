@@ -23,11 +23,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
         tests: [interop, others] # each takes about half of the time
         include:
           - python: "3.15"
-            etcd: "3.6.17" # the other jobs use the 3.5.1 of the interop extra
+            etcd: "3.6.18" # the other jobs use the 3.5.1 of the interop extra
     env:
       RAFT_VECTORS: /tmp/raft-vectors
     runs-on: ubuntu-latest
@@ -36,7 +36,7 @@ jobs:
       image: python:${{ matrix.python }}-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests run earlier releases
       - name: Fetch etcd's raft vectors
@@ -67,20 +67,20 @@ jobs:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 45
     container:
-      image: python:3.15-bookworm
+      image: python:3.14-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make test SAMPLES=1
 
   macos:
     runs-on: macos-latest
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.15"
+          python-version: "3.14"
       - run: make test SAMPLES=1
 
   # What a user gets from `pip install` on the newest Python. Any library's release can break it, so it blocks no change.
@@ -92,25 +92,25 @@ jobs:
       image: python:3.15-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make test SAMPLES=1 CONSTRAINTS=
 
   docs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
-    container: python:3.15-bookworm
+    container: python:3.14-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make docs
 
   dist:
     runs-on: ubuntu-latest
     timeout-minutes: 20
-    container: python:3.15-bookworm
+    container: python:3.14-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist/
@@ -120,17 +120,17 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        etcd: ["3.5.33", "3.6.17", "3.7.4"]
+        etcd: ["3.5.33", "3.6.18", "3.7.4"]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
-      image: python:3.15-bookworm
+      image: python:3.14-bookworm
       options: --init --privileged # the image tests create namespaces and mounts
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2 # make installs SeaweedFS and the Kubernetes tools with it
+      - uses: mamba-org/setup-micromamba@v3 # make installs SeaweedFS and the Kubernetes tools with it
         with:
           init-shell: none
       - run: make download-etcd RELEASE=${{ matrix.etcd }}

@@ -9,10 +9,7 @@ from tests.platforms.runner import Platform, main
 PLATFORMS = (
     # First, because it is quick, and a new release of any library can break it.
     Platform("unpinned", "real", pythons.check_newest_libraries),
-    Platform("python3.11", "real", partial(pythons.check_readme, version="3.11")),
-    Platform("python3.12", "real", partial(pythons.check_readme, version="3.12")),
-    Platform("python3.13", "real", partial(pythons.check_readme, version="3.13", is_unprivileged=True)),
-    Platform("python3.14", "real", partial(pythons.check_readme, version="3.14")),
+    Platform("python3.14", "real", partial(pythons.check_readme, version="3.14", is_unprivileged=True)),
     Platform("python3.15", "real", partial(pythons.check_readme, version="3.15")),
     Platform("btrfs", "real", partial(file_systems.check_purges, kind="btrfs")),
     Platform("xfs", "real", partial(file_systems.check_purges, kind="xfs")),

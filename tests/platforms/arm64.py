@@ -1,5 +1,5 @@
 """
-Debian 12's Python for ARM64, with the wheels for that processor, under QEMU's user mode.
+Debian 14's Python for ARM64, with the wheels for that processor, under QEMU's user mode.
 
 It needs a Debian on which apt can download, and micromamba.  The kernel, and with it the size of a page and
 of the address space, remains this machine's.
@@ -15,8 +15,8 @@ from tests.platforms.clones import Clone
 from tests.platforms.pythons import install_python
 from tests.platforms.runner import BUILD, SetUpError, Workspace
 
-PYTHON_RELEASE, PYTHON_VERSION, GLIBC_MINOR = "bookworm", "3.11", 36
-PYTHON_PACKAGES = ("python3", "libstdc++6")
+PYTHON_RELEASE, PYTHON_VERSION, GLIBC_MINOR = "forky", "3.14", 43
+PYTHON_PACKAGES = (f"python{PYTHON_VERSION}", "libstdc++6")
 QEMU_RELEASE = "trixie"
 """Debian 13's QEMU is linked statically.  Unlike Debian 12's, it grants LMDB's full map."""
 WHEEL_PLATFORMS = (

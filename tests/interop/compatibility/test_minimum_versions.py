@@ -7,7 +7,6 @@ from configparser import ConfigParser
 from pathlib import Path
 from urllib.request import urlopen
 
-from packaging.requirements import Requirement
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import ClusterCase
@@ -17,8 +16,8 @@ from tests.interop.servers import our_server, run, wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import DefragmentRequest, PutRequest, RangeRequest
 
-OLDEST_PYTHON = "3.11"
-"""The lowest library versions have no wheels for the newer Pythons, and do not build there."""
+OLDEST_PYTHON = "3.14"
+"""The lowest library versions have no wheels for a newer Python."""
 DEFRAGMENTATION_COUNT = 1000
 MAIN = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from twistedetcd.tap import main; main()"
 
@@ -28,12 +27,7 @@ def minimum_versions():
     setup = ConfigParser()
     setup.read(Path(ROOT, "setup.cfg"))
     lines = setup["options"]["install_requires"] + setup["options.extras_require"]["tracing"]
-    pins = []
-    for requirement in map(Requirement, filter(None, lines.splitlines())):
-        if requirement.marker is None or requirement.marker.evaluate({"python_version": OLDEST_PYTHON}):
-            requirement.marker = None
-            pins.append(str(requirement).replace(">=", "=="))
-    return pins
+    return [line.replace(">=", "==") for line in lines.splitlines() if line]
 
 
 class MinimumVersionTests(ClusterCase):
@@ -50,7 +44,7 @@ class MinimumVersionTests(ClusterCase):
         python = str(environment / "bin" / "python")
         # Trial's workers have a PYTHONPATH in which pip would find the dependencies.
         pip = ("env", "-u", "PYTHONPATH", sys.executable, "-m", "pip", f"--python={python}")
-        run(*pip, "install", "--quiet", "--no-compile", *minimum_versions())
+        run(*pip, "install", "--quiet", "--no-compile", "--only-binary=:all:", *minimum_versions())
         return [python, "-I", "-c", MAIN]
 
     @if_long
