@@ -1,20 +1,23 @@
 # An image that replaces etcd's; see docs/deployment.md. From the top of the repository:
 #   docker build -t twistedetcd -f deploy/Dockerfile .
 
-# Debian 12 or a derivative whose python3 package is 3.11 or later.
-ARG BASE=debian:bookworm-slim
+# Debian or a derivative, whose python3 is 3.14 or later and has pip and its headers.
+ARG BASE=python:3.14-slim-trixie
 
 FROM ${BASE} AS runtime
+# The official image has no bytecode, so each start in a new or read-only container would compile the standard library.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        ca-certificates libdb5.3 libstdc++6 python3 \
+        ca-certificates libdb5.3 libstdc++6 \
     && apt-get clean \
-    && rm -rf /var/lib/apt/lists/*
+    && rm -rf /var/lib/apt/lists/* \
+    && python3 -m compileall -q -x '/(site-packages|test|idlelib)/' \
+        "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 
 FROM runtime AS build
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        gcc libc6-dev libdb5.3-dev python3-dev python3-venv
+        gcc libc6-dev libdb5.3-dev
 # The optional features. Review Berkeley DB's licence before you distribute the image.
 ARG EXTRAS=berkeleydb,encryption,s3,tracing
 # The pinned versions of the libraries. If it is empty, pip takes the newest.
@@ -27,9 +30,8 @@ ARG PIP_INDEX_URL
 ARG PIP_CERT
 COPY . /src
 # pip stays outside the environment that is copied.
-RUN /usr/bin/python3 -m venv /opt/pip \
-    && /usr/bin/python3 -m venv --without-pip /opt/twistedetcd \
-    && install='/opt/pip/bin/pip --python /opt/twistedetcd/bin/python install --no-cache-dir' \
+RUN python3 -m venv --without-pip /opt/twistedetcd \
+    && install='python3 -m pip --python /opt/twistedetcd/bin/python install --no-cache-dir' \
     && PIP_CONSTRAINT="${CONSTRAINTS}" PIP_BUILD_CONSTRAINT="${CONSTRAINTS}" $install "/src[${EXTRAS}]" \
     && if [ -n "${PLUGINS}" ]; then $install ${PLUGINS}; fi
 # The libraries' own tests go, and so do the AWS services other than S3 and those that issue its credentials.

@@ -2,7 +2,7 @@
 # A minimal example; deploy/Dockerfile builds an image that replaces etcd's. Prefer that one.
 # Run either as docs/deployment.md shows.
 # BTrees has no wheel for Python 3.15, and the slim images have no compiler.
-FROM python:3.14-slim
+FROM python:3.14-slim-trixie
 COPY . /usr/src/twistedetcd
 RUN pip install --no-cache-dir /usr/src/twistedetcd \
     && useradd --system --create-home --home-dir /var/lib/etcd etcd

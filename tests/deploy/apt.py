@@ -18,10 +18,16 @@ class Apt:
         release: A Debian release to take from this machine's mirror, instead of the machine's own sources.
         architecture: Debian's name of a processor, instead of this machine's.
         status: The text of dpkg's status file, which lists the installed packages, instead of this machine's.
+        sources: The text of a sources.list, instead of ``release``.
     """
 
     def __init__(
-        self, directory: Path, release: str = "", architecture: str = "", status: str | None = None
+        self,
+        directory: Path,
+        release: str = "",
+        architecture: str = "",
+        status: str | None = None,
+        sources: str = "",
     ) -> None:
         self._directory = directory
         for name in ("lists/partial", "archives/partial"):
@@ -29,7 +35,9 @@ class Apt:
         options = [f"Dir::State::Lists={directory}/lists", f"Dir::Cache={directory}", "Debug::NoLocking=1"]
         options += ["APT::Sandbox::User=root", "Acquire::Languages=none"]
         if release:
-            (directory / "sources.list").write_text(f"deb [signed-by={KEYRING}] {_mirror()} {release} main\n")
+            sources = f"deb [signed-by={KEYRING}] {_mirror()} {release} main\n"
+        if sources:
+            (directory / "sources.list").write_text(sources)
             options += [f"Dir::Etc::SourceList={directory}/sources.list", "Dir::Etc::SourceParts=-"]
         if architecture:
             options += [f"APT::Architecture={architecture}", f"APT::Architectures={architecture}"]

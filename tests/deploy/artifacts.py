@@ -16,7 +16,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.deploy.apt import Apt, unpack
-from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_base, list_images
+from tests.interop.containers import (
+    BASE,
+    BASE_PYTHON,
+    IMAGE,
+    MMDEBSTRAP,
+    build_from,
+    ca_bundle,
+    create_base,
+    import_base,
+    list_images,
+)
 from tests.interop.fork_server import ROOT
 from tests.interop.procedures import DOCS, section
 from tests.interop.releases import COMMIT_BY_VERSION, unpack_release
@@ -37,7 +47,7 @@ KUBERNETES_PACKAGES = (
     *(f"kubernetes-{part}=1.34" for part in ("node", "server", "client")),
     *("kubernetes-helm", "coredns"),
 )
-HOST_PACKAGES = "systemd dbus sudo iproute2 openssl python3-venv"
+HOST_PACKAGES = "systemd dbus sudo iproute2 openssl ca-certificates"
 PACKAGE_FILES = ("LICENSE", "MANIFEST.in", "NOTICE", "README.md", "pyproject.toml", "setup.cfg")
 PACKAGE_DIRECTORIES = ("twisted", "twistedetcd")
 IMAGE_FILES = (".dockerignore", "constraints.txt", "deploy/Dockerfile", "deploy/entrypoint.sh")
@@ -142,14 +152,17 @@ def debian() -> Path:
     """Return the archive of a minimal Debian 12."""
 
     def build(directory: Path) -> None:
-        options = ["--quiet", "--variant=apt", "--dpkgopt=force-unsafe-io"]
-        options += [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")]
-        run(*with_tools(), "mmdebstrap", *options, "bookworm", str(directory / "root.tar"))
+        run(*with_tools(), *MMDEBSTRAP, "bookworm", str(directory / "root.tar"))
 
     return cached("debian", "bookworm", build) / "root.tar"
 
 
 # Images.
+
+
+def base() -> Path:
+    """Return the archive of the base image's root file system."""
+    return cached("base", BASE, lambda path: create_base(path / "root.tar", with_tools())) / "root.tar"
 
 
 def buildah() -> tuple[str, ...]:
@@ -160,7 +173,7 @@ def buildah() -> tuple[str, ...]:
 def export_image(source: Path, name: str, directory: Path) -> None:
     with locked("layers"):
         if not list_images(buildah(), f"reference={BASE}"):
-            import_base(buildah(), debian())
+            import_base(buildah(), base())
         build_from(buildah(), source)
         run(*buildah(), "push", IMAGE, f"docker-archive:{directory / 'image.tar'}:{name}")
 
@@ -210,18 +223,20 @@ def package_mirror() -> Path:
         debs = directory / "debian"
         debs.mkdir()
         # Dependencies are resolved against what the base image has, and not what this machine has.
-        status = run("tar", "--extract", "--to-stdout", f"--file={debian()}", "./var/lib/dpkg/status")
-        with Apt(directory / "apt", status=status) as apt:
+        read = ("tar", "--extract", "--to-stdout", f"--file={base()}")
+        status, sources = run(*read, "./var/lib/dpkg/status"), run(*read, "./etc/apt/sources.list")
+        with Apt(directory / "apt", status=status, sources=sources) as apt:
             for package in apt.download_with_dependencies(*packages):
                 package.rename(debs / package.name.replace("%", "_"))  # a web server would decode it
         (debs / "Packages").write_text(run(*with_tools(), "env", f"--chdir={debs}", "dpkg-scanpackages", "."))
 
-        # The wheels must fit the image's Python, which is Debian's, whichever Python runs the tests.
-        pip = (sys.executable, "-m", "pip", "--python=/usr/bin/python3")
+        # The wheels must fit the image's Python, whichever Python runs the tests.
+        pip = (sys.executable, "-m", "pip", f"--python={conda_programs('python', BASE_PYTHON) / 'python'}")
         download = (*pip, "download", f"--dest={directory / 'python'}")
         run(*download, f"--constraint={ROOT / 'constraints.txt'}", f"{ROOT}[{extras}]", "setuptools")
 
-    return cached("mirror", (packages, extras, digest([Path("constraints.txt"), Path("setup.cfg")])), build)
+    inputs = (BASE, packages, extras, digest([Path("constraints.txt"), Path("setup.cfg")]))
+    return cached("mirror", inputs, build)
 
 
 # Hosts.
@@ -230,10 +245,11 @@ def package_mirror() -> Path:
 def run_in_root(root: Path, script: str) -> None:
     """Run a script in a root file system, with this machine's DNS, package index and CAs."""
     borrowed = {"etc/resolv.conf": "/etc/resolv.conf", "etc/hosts": "/etc/hosts"}
-    variables = ["PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive", "PIP_NO_CACHE_DIR=1"]
+    variables = ["HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"]
+    variables += ["DEBIAN_FRONTEND=noninteractive", "PIP_NO_CACHE_DIR=1"]
     if bundle := ca_bundle():
         borrowed["ca.pem"] = bundle
-        variables.append("PIP_CERT=/ca.pem")
+        variables += ["PIP_CERT=/ca.pem", "MAMBA_SSL_VERIFY=/ca.pem"]
     if index := os.environ.get("PIP_INDEX_URL"):
         variables.append(f"PIP_INDEX_URL={index}")
     for name, source in borrowed.items():
@@ -266,6 +282,7 @@ def installed_host() -> Path:
         for path in files:
             (directory / "checkout" / path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / path, directory / "checkout" / path)
+        shutil.copy(shutil.which("micromamba"), directory / "usr/local/bin")
         run_in_root(directory, f"cd /checkout\n{textwrap.dedent(commands)}")
 
     return cached("host", (HOST_PACKAGES, commands, digest(files)), build)

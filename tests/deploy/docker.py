@@ -32,7 +32,7 @@ class DockerCase(SandboxCase):
     login: tuple[str, ...] = ()
 
     def create_sandbox(self) -> Sandbox:
-        arguments = (artifacts.compose(), artifacts.debian(), artifacts.package_mirror(), artifacts.docker())
+        arguments = (artifacts.compose(), artifacts.base(), artifacts.package_mirror(), artifacts.docker())
         return Sandbox(artifacts.SCRIPTS / "docker.sh", *arguments, programs=Path(script("etcdctl")).parent)
 
     def set_up_sandbox(self) -> None:

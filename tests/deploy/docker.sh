@@ -1,5 +1,5 @@
 # Start Docker's engine in sandbox.sh, with a base image whose apt and pip use a package mirror in the sandbox.
-# The arguments are the Compose plugin, the archive of a Debian root file system, the mirror's directory, and
+# The arguments are the Compose plugin, the archive of the base's root file system, the mirror's directory, and
 # Docker's unpacked packages.
 gateway=172.17.0.1
 
@@ -27,4 +27,4 @@ no-index = true
 find-links = http://$gateway:3142/python/
 trusted-host = $gateway
 END
-tar --create --directory=base . | docker import - debian:bookworm-slim
+tar --create --directory=base . | docker import --change='CMD ["python3"]' - python:3.14-slim-trixie

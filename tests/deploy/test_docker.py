@@ -1,6 +1,7 @@
 """Under Docker's engine, the image and the Compose file work as deployment.md says."""
 
 import re
+import shlex
 import shutil
 import signal
 from importlib.util import find_spec
@@ -13,6 +14,7 @@ from tests.deploy.docker import ENDPOINTS, DockerCase
 from tests.deploy.load import Load
 from tests.deploy.sandbox import CommandError, eventually
 from tests.interop.containers import APISIX_VARIABLES, BITNAMI, BITNAMI_USER, DEPLOY
+from tests.interop.fork_server import ROOT
 from tests.interop.procedures import DOCS, section, steps_of
 from tests.interop.releases import RELEASES
 from tests.interop.servers import reference_etcd, reference_series
@@ -21,7 +23,7 @@ PAGE = "deployment.md"
 PASSWORD = "hunter2"
 COMPOSE_FILE = (DEPLOY / "compose.yaml").read_text()
 BITNAMI_DOCKERFILE = f"""
-FROM debian:bookworm-slim
+FROM python:3.14-slim-trixie
 COPY etcd /usr/local/bin/
 RUN install --directory --mode=775 {BITNAMI}/data
 USER {BITNAMI_USER[0]}
@@ -71,6 +73,15 @@ class DockerTests(DockerCase):
     def test_manuals_command_builds_the_image_with_buildkit(self) -> None:
         comments = self.shell("docker history --format='{{.Comment}}' twistedetcd")
         self.assertIn("buildkit.dockerfile", comments)
+
+    def test_minimal_example_builds_serves_and_becomes_healthy(self) -> None:
+        build = (DOCS / "examples/Dockerfile").read_text().splitlines()[0].removeprefix("# ")
+        self.shell(f"cd {shlex.quote(str(ROOT))}", build.replace("-t twistedetcd", "-t example"))
+        container = self.shell(self.manuals_commands("--detach").replace(" twistedetcd", " example")).strip()
+        self.login = (f"--user=root:{PASSWORD}",)
+        self.wait_for_member()
+        self.assertEqual("OK\n", self.etcdctl("put key value"))
+        eventually(lambda: self.inspect(container)["State"]["Health"]["Status"] == "healthy", "its health")
 
     def test_manuals_container_requires_a_login(self) -> None:
         self.run_container()

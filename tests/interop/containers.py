@@ -1,7 +1,7 @@
 """
 Build deploy/Dockerfile and run containers from it, without a container engine or an image registry.
 
-buildah builds the image on a base from mmdebstrap; both are cached in the virtual environment.
+buildah builds the image on the base of `create_base`; both are cached in the virtual environment.
 bubblewrap runs each container as PID 1 on a read-only root file system, in a network namespace that has no
 route to the outside.
 """
@@ -29,7 +29,12 @@ from tests.interop.servers import STOP_SECONDS_MAX, run, wait_until
 DEPLOY = ROOT / "deploy"
 CACHE = Path(sys.prefix) / "containers"
 BUILDAH = ("buildah", f"--root={CACHE / 'storage'}", f"--runroot={CACHE / 'run'}")
-BASE, IMAGE = "localhost/base", "localhost/twistedetcd"
+BASE_RELEASE, BASE_PYTHON = "trixie", "python=3.14"
+BASE, IMAGE = f"localhost/base:{BASE_RELEASE}-{BASE_PYTHON.replace('=', '')}", "localhost/twistedetcd"
+MMDEBSTRAP = (
+    *("mmdebstrap", "--quiet", "--variant=apt", "--dpkgopt=force-unsafe-io"),
+    *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")),
+)
 READY_SECONDS_MAX = 180.0
 BITNAMI, BITNAMI_USER = "/bitnami/etcd", (1001, 0)
 APISIX_VARIABLES = {
@@ -51,10 +56,28 @@ def list_images(buildah: Sequence[str], condition: str) -> list[str]:
     return run(*buildah, "images", "--quiet", f"--filter={condition}").split()
 
 
+def create_base(archive: Path, wrapper: Sequence[str] = ()) -> None:
+    """
+    Write the root file system of a stand-in for the official Python image, which would need a registry.
+
+    Like that image, it is Debian with a Python in /usr/local that has no bytecode, here conda-forge's.
+    """
+    hook = f"""
+        set -e
+        rm -r "$1/usr/local"
+        micromamba create --quiet --yes --prefix="$1/usr/local" --relocate-prefix=/usr/local --always-copy \
+            --override-channels --channel=conda-forge {BASE_PYTHON} pip
+        find "$1/usr/local" -name '*.pyc' -delete
+        rm "$1/etc/ld.so.conf.d/libc.conf"  # or Debian's programs would load conda-forge's libraries
+    """
+    run(*wrapper, *MMDEBSTRAP, f"--customize-hook={hook}", BASE_RELEASE, str(archive))
+
+
 def import_base(buildah: Sequence[str], archive: Path) -> None:
     """Make the base image from the archive of a root file system."""
     container = run(*buildah, "from", "scratch").strip()
     run(*buildah, "add", container, str(archive), "/")
+    run(*buildah, "config", "--cmd=python3", container)  # as in the official image
     run(*buildah, "commit", "--rm", container, BASE)
 
 
@@ -87,7 +110,7 @@ def build_image() -> dict[str, Any]:
         fcntl.flock(lock, fcntl.LOCK_EX)  # other test processes wait, and then find the layers
         if not list_images(BUILDAH, f"reference={BASE}"):
             archive = CACHE / "base.tar"
-            run("mmdebstrap", "--quiet", "--variant=apt", "bookworm", str(archive))
+            create_base(archive)
             import_base(BUILDAH, archive)
             archive.unlink()
         build_from(BUILDAH, ROOT)
@@ -162,7 +185,7 @@ class ContainerCase(SynchronousTestCase):
     """Runs containers from the image, on hosts that share one private network."""
 
     def setUp(self) -> None:
-        require("buildah", "mmdebstrap", "bwrap", "ip", "curl")
+        require("buildah", "mmdebstrap", "micromamba", "bwrap", "ip", "curl")
         if os.geteuid() != 0:
             raise SkipTest("needs root, to build the image and create network namespaces")
         self.image = build_image()

@@ -161,6 +161,12 @@ class EntryPointTests(ContainerCase):
         output = self.execute(Sandbox(self.add_host()[0]), "/opt/twistedetcd/bin/python", "-c", program)
         self.assertEqual("loaded\n", output)
 
+    def test_start_compiles_no_module(self) -> None:
+        sandbox = Sandbox(self.add_host()[0])
+        imports = self.execute(sandbox, "sh", "-c", "PYTHONVERBOSE=1 etcd --version 2>&1")
+        self.assertIn("# code object from", imports)
+        self.assertEqual([], re.findall(r"# code object from (\S+\.py)$", imports, re.MULTILINE))
+
     def test_pid_1_exits_on_a_signal_that_arrives_before_the_reactor_runs(self) -> None:
         volume = self.image_volume("etcd")
         os.mkfifo(volume / "config")
