@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from tests.service.support import ServiceCase, config_of, reactor
 from twistedetcd.errors import MemberError
-from twistedetcd.runtime.lifecycle.open_member import LocalMember
+from twistedetcd.runtime.lifecycle.local_member import LocalMember
 from twistedetcd.service import EtcdService
 
 

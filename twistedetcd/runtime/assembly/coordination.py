@@ -57,7 +57,7 @@ FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
 """Maximum size of a forwarded proposal: what fits a peer frame. The sender enforces --max-request-bytes."""
 
 
-class LocalMember(NamedTuple):
+class CoordinationInputs(NamedTuple):
     """What coordination needs from the rest of its member."""
 
     identity: Member
@@ -169,7 +169,9 @@ class CoordinationAssembly:
         )
         return RaftNodePeers(messages, snapshots, snapshot_transfer, apply_loop)
 
-    def build_clustering(self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember) -> Clustering:
+    def build_clustering(
+        self, node: RaftNode, outgoing: RaftNodePeers, local: CoordinationInputs
+    ) -> Clustering:
         """Build the components that act on the raft node, and subscribe them to it."""
         clock, cluster, peers, intake = self._host.clock, self._cluster, self._peers, node.intake
         guard = self.go_etcd_guard
@@ -238,7 +240,7 @@ class CoordinationAssembly:
         )
 
     def _build_receiver(
-        self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember, versions: VersionMonitor
+        self, node: RaftNode, outgoing: RaftNodePeers, local: CoordinationInputs, versions: VersionMonitor
     ) -> PeerReceiver:
         cluster, bytes_max = self._cluster, max(FORWARDED_ENTRY_BYTES_MAX, self._config.max_request_bytes)
         hooks = ReceiverHooks(

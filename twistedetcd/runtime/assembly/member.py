@@ -60,7 +60,7 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, Snapshot
 from twistedetcd.runtime.assembly.coordination import (
     CoordinationAssembly,
-    LocalMember,
+    CoordinationInputs,
     RaftNodePeers,
 )
 from twistedetcd.runtime.assembly.host import HostEnvironment
@@ -454,14 +454,14 @@ class MemberAssembly:
         )
         node = self._build_raft_node(raft, write_path.requests, apply_loop, self.log_trimmer, outgoing)
         records = local.build_peer_records(node, self.raft_log.last_index())
-        local_member = LocalMember(
+        inputs = CoordinationInputs(
             identity=state.identity,
             appliers=self._applier_plugins.required_appliers_spec,
             records=records,
             turn=self.turn,
             on_removal_notice=self._on_removal_notice,
         )
-        clustering = coordination.build_clustering(node, outgoing, local_member)
+        clustering = coordination.build_clustering(node, outgoing, inputs)
         consensus = ConsensusComponents(
             intake=write_path.requests.intake,
             space=write_path.space,
