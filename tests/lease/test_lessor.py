@@ -5,7 +5,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, LeaseExistError, LeaseNotFoundError, LeaseTTLTooLargeError
-from twistedetcd.interfaces import ILessor
 from twistedetcd.lease import lessor as lessor_module
 from twistedetcd.lease.deadlines import DeadlineQueue
 from twistedetcd.lease.lessor import (
@@ -37,7 +36,7 @@ class LessorCase(SynchronousTestCase):
 
     def start(self) -> None:
         self.write_buffer = WriteBuffer(self.backend)
-        self.lessor = ILessor(Lessor(self.write_buffer, TTL_MIN, self.checkpoint_seconds))
+        self.lessor = Lessor(self.write_buffer, TTL_MIN, self.checkpoint_seconds)
         self.lessor.restore()
 
     def restart(self) -> None:

@@ -3,10 +3,8 @@
 from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface.verify import verifyObject
 
 from tests.mvcc.watch_harness import Receiver, WatchedStack, parse_events
-from twistedetcd.interfaces import IWatch, IWatchable, IWatchReceiver
 from twistedetcd.mvcc import watch as module
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.mvcc.watch_index import Watch
@@ -38,17 +36,6 @@ class WatchCase(SynchronousTestCase):
 
 class SyncedTests(WatchCase):
     """Watches that start at the current revision."""
-
-    def test_watch_classes_provide_their_interfaces(self) -> None:
-        verifyObject(IWatchable, self.watches)
-        verifyObject(IWatchReceiver, self.receiver)
-        verifyObject(IWatch, self.watch())
-
-    def test_name_of_the_interface_reads_and_writes_the_context(self) -> None:
-        watch = self.watches.watch(b"a", None, self.receiver, name="first")
-        self.assertEqual("first", watch.name)
-        watch.name = "second"
-        self.assertEqual("second", watch.context)
 
     def test_events_of_one_revision_arrive_in_one_batch(self) -> None:
         watch = self.watch()

@@ -11,7 +11,7 @@ from twistedetcd.apply.txn import Operation, Transaction, ensure_unpacked_txn
 from twistedetcd.auth.permissions import Access
 from twistedetcd.auth.store import AuthStore, Caller
 from twistedetcd.errors import PermissionDeniedError
-from twistedetcd.interfaces import ILessor
+from twistedetcd.lease.lessor import Lessor
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest
 from twistedetcd.util.work import SliceBudget, Work
 
@@ -27,7 +27,7 @@ class Permissions:
         lessor: The leases. Attaching a key to a lease or revoking it requires write access to all its keys.
     """
 
-    def __init__(self, auth: AuthStore, lessor: ILessor) -> None:
+    def __init__(self, auth: AuthStore, lessor: Lessor) -> None:
         self._auth_store = auth
         self._lessor = lessor
         self._checks_by_request_kind: dict[str, Callable[[Caller, Any], None]] = {

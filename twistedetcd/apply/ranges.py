@@ -7,8 +7,9 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from twistedetcd.apply.responses import encode_kvs_chunks
-from twistedetcd.interfaces import ITransaction, Work
+from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.revision import user_key_of, without_value
+from twistedetcd.mvcc.txn import StoreTransaction
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, SliceBudget
@@ -59,7 +60,7 @@ def range_end_to_store_end(range_end: bytes) -> bytes | None:
     return b"" if range_end == _UNBOUNDED_RANGE_END else range_end
 
 
-def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) -> Work[RangeResult]:
+def execute_range(view: StoreTransaction, request: RangeRequest, pace: SliceBudget) -> Work[RangeResult]:
     """
     Execute a range request.
 
@@ -82,7 +83,7 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
     return RangeResult((yield from _encode_kvs(records, pace)), more, count)
 
 
-def _count_keys(view: ITransaction, request: RangeRequest, pace: SliceBudget) -> Work[int]:
+def _count_keys(view: StoreTransaction, request: RangeRequest, pace: SliceBudget) -> Work[int]:
     count = 0
     end = range_end_to_store_end(request.range_end)
     for _, keys, cost in view.scan(request.key, end, request.revision, 0):
@@ -94,7 +95,7 @@ def _count_keys(view: ITransaction, request: RangeRequest, pace: SliceBudget) ->
 
 
 def _select_by_key(
-    view: ITransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
+    view: StoreTransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
 ) -> Work[_Selection]:
     """Select records in either key order.  The index has that order, so reading stops at the limit."""
     filtered = _has_revision_filters(request)
@@ -121,7 +122,7 @@ def _select_by_key(
 
 
 def _select_by_sorting(
-    view: ITransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
+    view: StoreTransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
 ) -> Work[_Selection]:
     """Select records in an order that the index lacks, keeping only those that may be within the limit."""
     filtered = _has_revision_filters(request)
@@ -157,7 +158,7 @@ def _select_by_sorting(
     return records, match_count > len(records), count
 
 
-def _find_by_create_revision(view: ITransaction, request: RangeRequest) -> RangeResult | None:
+def _find_by_create_revision(view: StoreTransaction, request: RangeRequest) -> RangeResult | None:
     """Return the oldest or newest key, a fast path for locks and elections; ``None`` if not applicable."""
     end = range_end_to_store_end(request.range_end)
     has_other_filters = request.min_mod_revision or request.max_mod_revision or request.min_create_revision
@@ -203,7 +204,7 @@ def _sort_and_limit(
 
 
 def _sort_by_stored_value(
-    view: ITransaction, request: RangeRequest, records: list[bytes], limit: int | None, pace: SliceBudget
+    view: StoreTransaction, request: RangeRequest, records: list[bytes], limit: int | None, pace: SliceBudget
 ) -> Work[list[bytes]]:
     """
     Return the first ``limit`` keys-only ``records`` after a stable sort by their stored values.

@@ -17,7 +17,9 @@ from twistedetcd.apply import responses
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.request import PlainPut, Put
 from twistedetcd.errors import CompactedError, FutureRevisionError, KeyNotFoundError
-from twistedetcd.interfaces import IKV, IReadView, ITransaction, Work
+from twistedetcd.interfaces import IReadView, Work
+from twistedetcd.mvcc.store import Store
+from twistedetcd.mvcc.txn import StoreTransaction
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 from twistedetcd.util.intervals import Intervals
@@ -241,7 +243,7 @@ class ChosenBranch(NamedTuple):
 
 
 def choose_branch(
-    view: ITransaction, transaction: Transaction, pace: SliceBudget, succeeded: bool | None = None
+    view: StoreTransaction, transaction: Transaction, pace: SliceBudget, succeeded: bool | None = None
 ) -> Work[ChosenBranch]:
     """
     Evaluate a transaction's compares, recursively, and return the chosen branch.
@@ -266,7 +268,7 @@ def choose_branch(
     return ChosenBranch(succeeded, operations)
 
 
-def _evaluate_compares(view: ITransaction, compares: Sequence[Compare], pace: SliceBudget) -> Work[bool]:
+def _evaluate_compares(view: StoreTransaction, compares: Sequence[Compare], pace: SliceBudget) -> Work[bool]:
     """Return whether all compares hold, yielding between slices of work."""
     for compare in compares:
         if pace.exhausted():
@@ -282,7 +284,7 @@ def _evaluate_compares(view: ITransaction, compares: Sequence[Compare], pace: Sl
     return True
 
 
-def try_evaluate_compares(store: IKV, compares: Sequence[Compare]) -> bool | None:
+def try_evaluate_compares(store: Store, compares: Sequence[Compare]) -> bool | None:
     """
     Return whether all of a transaction's compares are true, without yielding to the reactor.
 
@@ -313,7 +315,7 @@ def _evaluate_key_compare(view: IReadView, compare: Compare) -> bool:
     )
 
 
-def _evaluate_range_compare(view: ITransaction, compare: Compare, pace: SliceBudget) -> Work[bool]:
+def _evaluate_range_compare(view: StoreTransaction, compare: Compare, pace: SliceBudget) -> Work[bool]:
     found = False
     for records, _, cost in view.scan(compare.key, range_end_to_store_end(compare.range_end)):
         if pace.exhausted():
@@ -475,7 +477,7 @@ def is_serializable(transaction: Transaction) -> bool:
     return False not in [request.serializable for _, request in (*transaction.success, *transaction.failure)]
 
 
-def read(view: ITransaction, transaction: Transaction) -> Work[tuple[bool, list[bytes]]]:
+def read(view: StoreTransaction, transaction: Transaction) -> Work[tuple[bool, list[bytes]]]:
     """
     Execute a read-only transaction; return whether its compares held and the encoded responses.
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from zope.interface import implementer
 
 from twistedetcd.errors import CompactedError, FutureRevisionError
-from twistedetcd.interfaces import ITransaction, IWriteView
+from twistedetcd.interfaces import IReadView
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.scan import ScanChunk, by_creation, read_records, scan_ascending, scan_descending
@@ -22,9 +22,9 @@ _encode_record_key = revisions.record_key
 _encode_record = revisions.record
 
 
-@implementer(ITransaction)
+@implementer(IReadView)
 class ReadTransaction:
-    """A consistent view of the store at the revision at which it was opened, valid until `end`."""
+    """A consistent view of the store at the revision at which it was opened.  The caller must call `end`."""
 
     __slots__ = ("_index", "_store", "_write_buffer", "compact_revision", "revision")
 
@@ -58,6 +58,24 @@ class ReadTransaction:
         descending: bool = False,
         cache: bool = True,
     ) -> Iterator[ScanChunk]:
+        """
+        Read a range like `IReadView.range`, but incrementally, one chunk per ``next()``.
+
+        Each chunk is a tuple: encoded records, the number of keys matched, and the number of keys examined.
+
+        Args:
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The revision to read at; 0 or negative for the current one.
+            limit: Maximum number of records; ``None`` for no limit, or 0 to only count the keys.
+            keys_only: Omit the values from the records, and keep none of them in memory.
+            descending: Read from the last key to the first, so that ``limit`` selects the last keys.
+            cache: Whether to cache the records.  Pass false if most of them will be discarded.
+
+        Raises:
+            CompactedError: ``revision`` is below the compact revision.  Raised before iteration starts.
+            FutureRevisionError: ``revision`` is above the current one.  Raised before iteration starts.
+        """
         main = self._resolve_read_revision(revision)
         if end is None:
             return _single_key_scan(self.range(key, None, main)[0], limit, keys_only)
@@ -70,6 +88,19 @@ class ReadTransaction:
     def by_creation(
         self, key: bytes, end: bytes, last: bool, created_max: int
     ) -> tuple[bytes | None, int, int] | None:
+        """
+        Find the key with the lowest or highest create revision in a range, as lock and election waiters do.
+
+        Args:
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound.
+            last: Find the highest create revision instead of the lowest.  The smallest key wins a tie.
+            created_max: Ignore keys created after this revision; 0 for no limit.
+
+        Returns:
+            The key's record, if any; the number of keys that pass ``created_max``; and the number of keys in
+            the range.  ``None`` if the search would take too long, in which case the caller must use `scan`.
+        """
         if not self._store.is_index_at_revision(self.revision):
             return None
         return by_creation(self._index, self._write_buffer, key, end, last, created_max)
@@ -86,13 +117,23 @@ class ReadTransaction:
         return revision
 
     def end(self) -> int:
+        """End the transaction, and return the store's revision."""
         self._store.unregister_reader(self.compact_revision)
         return self._store.revision
 
 
-@implementer(IWriteView)
+@implementer(IReadView)
 class WriteTransaction:
-    """Writes one main revision.  Changes are indexed immediately, but hidden from readers until `end`."""
+    """
+    Writes one main revision, whose changes keep their order.  It reads as a `ReadTransaction` does.
+
+    Changes are indexed immediately, but hidden from other readers until `end`.  The caller must call `end`
+    even if it made no changes, in which case the revision does not advance.
+
+    Attributes:
+        begin: The store's revision when the transaction began.
+        changes: The number of changes made so far.
+    """
 
     __slots__ = (
         "_changes_for_watches",
@@ -115,6 +156,7 @@ class WriteTransaction:
         self._changes_for_watches: Changes | None = None if store.changes is None else []
 
     def put(self, key: bytes, value: bytes, lease: int) -> int:
+        """Write a key and return the transaction's revision, ``begin + 1``."""
         revision, modified = self.begin + 1, self._mod_revision_varint
         record_key = _encode_record_key(revision, self.changes)
         created, version = self._index.put(key, record_key, modified)
@@ -127,6 +169,7 @@ class WriteTransaction:
         return revision
 
     def put_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """`put` each key with its value and no lease, in order.  Pass no more than one slice of work."""
         revision, modified, index_put = self.begin + 1, self._mod_revision_varint, self._index.put
         record_keys = revisions.record_keys(revision, range(self.changes, self.changes + len(keys)))
         records = []
@@ -140,9 +183,11 @@ class WriteTransaction:
             self._add_changes_for_watches(list(zip(repeat(revision), keys, records)))
 
     def delete(self, key: bytes) -> bool:
+        """Delete a key and return whether it existed."""
         return bool(self.delete_many([key]))
 
     def delete_many(self, keys: Sequence[bytes]) -> int:
+        """`delete` each key in order, and return how many existed.  Pass no more than one slice of work."""
         revision = self.begin + 1
         record_keys = revisions.tombstone_keys(revision, range(self.changes, self.changes + len(keys)))
         deleted = self._index.delete(keys, record_keys)
@@ -168,6 +213,7 @@ class WriteTransaction:
         self._changes_for_watches.clear()
 
     def keys(self, key: bytes, end: bytes | None, limit: int) -> list[bytes]:
+        """Return the first ``limit`` keys of a range in ascending order, reflecting uncommitted changes."""
         if end is None:
             return [key] if self._index.get(key) is not None else []
         return self._index.keys(key, end, limit)
@@ -229,6 +275,7 @@ class WriteTransaction:
         return revision
 
     def end(self) -> int:
+        """End the transaction, publish its changes, and return the store's resulting revision."""
         revision = self.revision
         if self.changes and self._store.changes is not None:
             # No changes were buffered if the first watch was added during this transaction.
@@ -238,6 +285,9 @@ class WriteTransaction:
             self._store.changes += watch_changes or [(revision, b"", None)]
         self._store.end_write_transaction(revision, self.changes - self._delete_count, self._delete_count)
         return revision
+
+
+type StoreTransaction = ReadTransaction | WriteTransaction
 
 
 def _single_key_scan(records: list[bytes], limit: int | None, keys_only: bool) -> Iterator[ScanChunk]:

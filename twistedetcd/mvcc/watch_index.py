@@ -3,20 +3,18 @@
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from zope.interface import implementer
-
-from twistedetcd.interfaces import IWatch
 from twistedetcd.mvcc.events import Batch, Change, Options, PreviousRecordLookup
 from twistedetcd.mvcc.intervals import IntervalTree
 
 
-@implementer(IWatch)
 class Watch:
     """
     A watch on a key or key range.
 
     Attributes:
-        context: The receiver's own state for this watch, which it passed as ``name``.
+        key: The start of the watched range, inclusive.
+        end: The end of the watched range, as in `twistedetcd.interfaces.IReadView.range`.
+        context: The receiver's own state for this watch.
         since: A lower bound on the next revision to deliver.
         place: The watch's current location within `Watches`; ``None`` once cancelled.
     """
@@ -24,24 +22,15 @@ class Watch:
     __slots__ = ("context", "end", "key", "options", "place", "receiver", "since")
 
     def __init__(
-        self, key: bytes, end: bytes | None, receiver: Any, since: int, name: Any, options: Options
+        self, key: bytes, end: bytes | None, receiver: Any, since: int, context: Any, options: Options
     ) -> None:
         self.key = key
         self.end = end
         self.receiver = receiver
         self.since = since
-        self.context = name
+        self.context = context
         self.options = options
         self.place: object | None = None
-
-    @property
-    def name(self) -> Any:
-        """`context`, under the name that `IWatch` gives it."""
-        return self.context
-
-    @name.setter
-    def name(self, context: Any) -> None:
-        self.context = context
 
     @property
     def next(self) -> int:

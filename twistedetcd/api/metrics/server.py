@@ -11,7 +11,6 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import AUTH_CHANGE_KINDS
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config.gates import FEATURE_GATES
-from twistedetcd.interfaces import ILeaseObservatory
 from twistedetcd.server.leader_change.stalls import BACKEND_STALL, WAL_STALL
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warning_list import WarningKind
@@ -189,9 +188,8 @@ def _lease_metrics(member: EtcdServer) -> Iterator[Metric]:
         "Leases expired while leader.",
         member.leases.expired_count,
     )
-    if ILeaseObservatory.providedBy(lessor):
-        yield counter("etcd_debugging_lease_renewed_total", "Lease renewals as leader.", lessor.renewed)
-        yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases.", lessor.ttls)
+    yield counter("etcd_debugging_lease_renewed_total", "Lease renewals as leader.", lessor.renewed)
+    yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases.", lessor.ttls)
 
 
 def _watch_metrics(member: EtcdServer) -> Iterator[Metric]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counter, gauge, histogram
-from twistedetcd.interfaces import ILogObservatory, IStoreObservatory
+from twistedetcd.interfaces import ILogObservatory
 from twistedetcd.server.member import EtcdServer
 
 
@@ -24,14 +24,13 @@ def _key_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", store.revision)
     yield gauge("etcd_debugging_mvcc_compact_revision", "Last compacted revision.", compacted)
     yield gauge("etcd_debugging_mvcc_keys_total", "Current number of keys.", store.count(b"", b""))
-    if IStoreObservatory.providedBy(store):
-        yield counter("etcd_mvcc_put_total", "Keys put.", store.puts)
-        yield counter("etcd_mvcc_delete_total", "Keys deleted.", store.deletes)
-        yield counter("etcd_mvcc_range_total", "Ranges read.", store.ranges)
-        yield counter("etcd_mvcc_txn_total", "Transactions with multiple writes.", store.transactions)
-        yield gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", store.reading)
-        yield counter("etcd_debugging_mvcc_db_compaction_keys_total", "Records compacted.", store.compacted)
-        yield gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Total bytes put.", store.put_bytes)
+    yield counter("etcd_mvcc_put_total", "Keys put.", store.puts)
+    yield counter("etcd_mvcc_delete_total", "Keys deleted.", store.deletes)
+    yield counter("etcd_mvcc_range_total", "Ranges read.", store.ranges)
+    yield counter("etcd_mvcc_txn_total", "Transactions with multiple writes.", store.transactions)
+    yield gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", store.reading)
+    yield counter("etcd_debugging_mvcc_db_compaction_keys_total", "Records compacted.", store.compacted)
+    yield gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Total bytes put.", store.put_bytes)
     yield histogram(
         "etcd_mvcc_hash_rev_duration_seconds",
         "Time to hash the keys.",

@@ -22,7 +22,7 @@ from twistedetcd.errors import (
     TimeoutError,
     TooManyRequestsError,
 )
-from twistedetcd.interfaces import ILessor
+from twistedetcd.lease.lessor import Lessor
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.messaging.peer_rpcs import RENEW_BATCH_RPC, RENEW_RPC, PeerRPCKind
@@ -110,7 +110,7 @@ class RenewalForwarder:
         now: Callable[[], float],
         peers: Peers,
         raft: RawNode,
-        lessor: ILessor,
+        lessor: Lessor,
         timeout_seconds: float,
     ) -> None:
         self._now = now

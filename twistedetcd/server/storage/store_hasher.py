@@ -6,7 +6,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twistedetcd.errors import StoppedError
-from twistedetcd.interfaces import IKV, Work
+from twistedetcd.interfaces import Work
+from twistedetcd.mvcc.store import Store
 from twistedetcd.server.scheduler import Scheduler, start_work_lazily
 from twistedetcd.util.statistics import Histogram
 
@@ -23,7 +24,7 @@ class StoreHasher:
         state_duration_histogram: Duration of the hashes of all replicated state.
     """
 
-    def __init__(self, scheduler: Scheduler, store: IKV, now: Callable[[], float]) -> None:
+    def __init__(self, scheduler: Scheduler, store: Store, now: Callable[[], float]) -> None:
         self._scheduler = scheduler
         self._store = store
         self._now = now
