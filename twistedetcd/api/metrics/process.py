@@ -36,7 +36,7 @@ def collect() -> Iterator[Metric]:
 def _network_traffic_metrics() -> tuple[int, int] | None:
     """Return the IP bytes received and sent in this network namespace, or ``None`` if unavailable."""
     try:
-        with open(_NETSTAT_PATH, encoding="ascii") as file:
+        with open(_NETSTAT_PATH, encoding="utf-8") as file:
             rows = [line.split() for line in file if line.startswith("IpExt:")]
     except OSError:
         return None
