@@ -100,7 +100,11 @@ class WaitLog:
 
 
 async def lock_enrollment(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
-    """Take the lock that excludes earlier releases while no WAL is open.  Return whether that had to wait."""
+    """
+    Exclude a second member while no WAL is open, and return whether that had to wait.
+
+    The lock on the data directory does that too, but some file systems cannot lock a directory.
+    """
     files, has_waited = directory.files, False
     while True:
         make_directory(files, directory.member)
