@@ -41,9 +41,9 @@ class DBSnapshotStore:
 
     Args:
         sync: Whether to fsync.
-        corrections: Returns the records to write over those of a database snapshot, given its raft snapshot,
-            or ``None`` if that was saved.
-        store_path: Returns the store's file, for error messages.
+        build_corrections: Returns the records to write over those of a database snapshot, given its raft
+            snapshot, or ``None`` if that was saved.
+        get_store_path: Returns the store's file, for error messages.
     """
 
     def __init__(
@@ -51,13 +51,13 @@ class DBSnapshotStore:
         files: IFiles,
         directory: str,
         sync: bool,
-        corrections: Callable[[DBSnapshotReader, Snapshot | None], Batch],
-        store_path: Callable[[], str] = str,
+        build_corrections: Callable[[DBSnapshotReader, Snapshot | None], Batch],
+        get_store_path: Callable[[], str] = lambda: "",
     ) -> None:
-        self._get_store_path = store_path
+        self._get_store_path = get_store_path
         self._directory = directory
         self._snapshot_files = DBSnapshotFiles(files, directory, sync)
-        self._build_record_overrides = corrections
+        self._build_corrections = build_corrections
 
     def recover(self, backend: IBackend, snapshot_index: int, applied_index: int) -> None:
         """
@@ -117,7 +117,7 @@ class DBSnapshotStore:
             BackendError: A write failed.
         """
         builder, db_snapshot = StoreBuilder(backend, require_space), file.open_reader()
-        yield from copy_records(builder, db_snapshot, self._build_record_overrides(db_snapshot, snapshot))
+        yield from copy_records(builder, db_snapshot, self._build_corrections(db_snapshot, snapshot))
         return builder.checksum
 
     def _install_in_place(self, backend: IBackend, index: int) -> None:
@@ -128,7 +128,7 @@ class DBSnapshotStore:
             )
         with closing(self._snapshot_files.open(index)) as file:
             db_snapshot = DBSnapshotReader(file)
-            corrections = self._build_record_overrides(db_snapshot, None)
+            corrections = self._build_corrections(db_snapshot, None)
             run_to_completion(install(backend, db_snapshot, corrections=corrections))
 
     def remove_obsolete_snapshots(self, index: int) -> None:
