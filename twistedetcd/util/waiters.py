@@ -7,6 +7,8 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from twistedetcd.util.twisted_private import has_no_callbacks
+
 
 class Waiters[ResultT]:
     """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
@@ -55,13 +57,10 @@ class OneShotSignal(Waiters[None]):
 
         Otherwise a caller that polls ``wait().called`` would leak one Deferred per poll.
         """
-        if self._waiter_deferreds:
-            # Twisted has renamed the list; under an unknown name, keep it.
-            fields = vars(self._waiter_deferreds[-1])
-            if not fields.get("_callbacks", fields.get("callbacks", True)):
-                reference = weakref.ref(self._waiter_deferreds.pop())
-                if (waiter := reference()) is not None:
-                    self._waiter_deferreds.append(waiter)
+        if self._waiter_deferreds and has_no_callbacks(self._waiter_deferreds[-1]):
+            reference = weakref.ref(self._waiter_deferreds.pop())
+            if (waiter := reference()) is not None:
+                self._waiter_deferreds.append(waiter)
 
     def fire(self, failure: Failure | None = None) -> None:
         """Notify present and future waiters.  Only the first call has an effect."""
