@@ -48,7 +48,8 @@ def shown_names(root):
     """Return the dotted names in the programs and the text of a source tree's documentation."""
     names = set()
     # The upgrade notes also name what is gone.
-    for page in {root / "README.md", *root.glob("docs/**/*.md")} - {root / "docs" / "upgrade-notes.md"}:
+    upgrade_notes = {root / "docs" / "upgrade-notes.md", root / "docs" / "internals" / "older-releases.md"}
+    for page in {root / "README.md", *root.glob("docs/**/*.md")} - upgrade_notes:
         names.update(re.findall(r"\btwistedetcd(?:\.\w+)+", page.read_text()))
         for program in programs(page.name, page.parent):
             names.update(imported_names(program))
