@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backup.dropped_encryption import EarlierTimeline, choose_earlier_key
+from twistedetcd.backup.earlier_key import EarlierTimeline, choose_earlier_key
 
 
 def ours(time_ms, key_id=""):
