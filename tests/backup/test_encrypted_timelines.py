@@ -10,6 +10,8 @@ from tests.backup.keys import generate_key, join_keys
 from tests.tiers import extended
 from twistedetcd.backup.names import parse_segment_names
 from twistedetcd.backup.segments import decode_segment, encode_segment
+from twistedetcd.backup.service import INCIDENT_REMINDER_SECONDS
+from twistedetcd.backup.targets import DirectoryTarget
 
 SHORT_WINDOW = {"backup_interval_seconds": 30, "backup_keep": 2}
 
@@ -162,6 +164,43 @@ class EncryptedTimelineTests(BackupCase):
         self.run_with(self.old)
         self.assertFalse(self.run_with(None).exists())
         self.assertIn(self.old.id, self.messages[0])
+
+    def drop_key_while_unmounted(self):
+        """Start the member without its key, while the encrypted backup is away.  Return where that is."""
+        self.run_with(self.old)
+        volume = self.source.rename(self.source.with_name("unmounted"))
+        self.start(**SHORT_WINDOW)
+        self.put(2)
+        return volume
+
+    def assert_uploads_nothing_once_mounted(self, volume):
+        shutil.rmtree(self.source, ignore_errors=True)
+        volume.rename(self.source)
+        encrypted_files = self.files("*")
+        self.put(10)
+        [warning] = self.backups.warnings()
+        self.assertRegex(warning.message, f"makes no backups.*{self.old.id}")
+        self.stop()
+        self.run_with(None)
+        self.assertEqual(encrypted_files, self.files("*"))
+
+    def test_missing_directory_does_not_show_that_the_backup_is_plain(self):
+        self.target = DirectoryTarget(self.source, must_exist=True)
+        self.source.mkdir()
+        self.assert_uploads_nothing_once_mounted(self.drop_key_while_unmounted())
+
+    def test_plain_timeline_in_a_mount_point_warns_and_ends_when_the_encrypted_backup_returns(self):
+        volume = self.drop_key_while_unmounted()
+        [warning] = self.backups.warnings()
+        self.assertRegex(warning.message, f"{self.old.id}.*unencrypted")
+        self.assert_uploads_nothing_once_mounted(volume)
+
+    def test_member_that_has_dropped_the_key_fills_an_emptied_target_and_warns_only_for_a_while(self):
+        self.drop_key_while_unmounted()
+        self.advance(int(INCIDENT_REMINDER_SECONDS))
+        self.assertEqual([], list(self.backups.warnings()))
+        self.assertEqual(self.member_state(), self.restored_state())
+        self.stop()
 
     def test_list_and_keep_need_no_key(self):
         timeline = self.run_with(self.old)

@@ -165,8 +165,8 @@ class DirectoryTarget:
 
     Args:
         root: The directory.
-        must_exist: Whether a write fails if ``root`` is missing, instead of creating it.  Only the absence of
-            ``root`` tells a volume that is not mounted from a target without backups.
+        must_exist: Whether a write, and a listing of the whole target, fail if ``root`` is missing.  Only the
+            absence of ``root`` tells a volume that is not mounted from a target without backups.
 
     Attributes:
         member_directories: Where a running member writes.  Space is left free on their file systems.
@@ -238,6 +238,8 @@ class DirectoryTarget:
         try:
             entries = list(os.scandir(self._root_directory / directory))
         except FileNotFoundError:
+            if self._must_exist and not directory:
+                self._require_root_directory()
             return
         for entry in entries:
             if not entry.is_dir():
