@@ -120,9 +120,13 @@ step_venv() {
 
 step_pip() {
     pip_install_pinned "$@" && return
-    [ -n "${CONSTRAINTS-}" ] || return
-    echo "Could not install the versions that $CONSTRAINTS pins; trying without it."
-    pip_install "$@"
+    if [ -n "${CONSTRAINTS-}" ]; then
+        echo "Could not install the versions that $CONSTRAINTS pins; trying without it."
+        pip_install "$@" && return
+    fi
+    "$python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' >/dev/null 2>&1 ||
+        echo 'If BTrees could not be built, install a C compiler, or Python 3.14 and give make PYTHON=python3.14.' >&2
+    return 1
 }
 
 step_berkeleydb() {

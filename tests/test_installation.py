@@ -93,6 +93,11 @@ class PackageTests(ScriptCase):
         self.assertEqual(1, self.install("pip", "package", constraints="").returncode)
         self.assertEqual(["pip unpinned"], self.commands())
 
+    def test_failed_install_names_the_remedy_only_on_a_python_that_lacks_a_wheel(self):
+        for status, lacks_wheel in ((0, False), (1, True)):
+            self.fake("python", f'[ "$1" = -c ] && exit {status}; false')
+            self.assertEqual(lacks_wheel, "PYTHON=python3.14" in self.install("pip", "package").stderr)
+
     def test_unpinned_install_prefers_wheels(self):
         self.fake("python", 'echo "$*"')
         self.assertIn("--prefer-binary", self.install("pip", "package", constraints="").stdout)
