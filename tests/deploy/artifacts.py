@@ -154,7 +154,7 @@ def debian() -> Path:
     def build(directory: Path) -> None:
         run(*with_tools(), *MMDEBSTRAP, "bookworm", str(directory / "root.tar"))
 
-    return cached("debian", "bookworm", build) / "root.tar"
+    return cached("debian", ("bookworm", MMDEBSTRAP), build) / "root.tar"
 
 
 # Images.
@@ -162,7 +162,10 @@ def debian() -> Path:
 
 def base() -> Path:
     """Return the archive of the base image's root file system."""
-    return cached("base", BASE, lambda path: create_base(path / "root.tar", with_tools())) / "root.tar"
+    return (
+        cached("base", (BASE, MMDEBSTRAP), lambda path: create_base(path / "root.tar", with_tools()))
+        / "root.tar"
+    )
 
 
 def buildah() -> tuple[str, ...]:

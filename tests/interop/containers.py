@@ -32,7 +32,7 @@ BUILDAH = ("buildah", f"--root={CACHE / 'storage'}", f"--runroot={CACHE / 'run'}
 BASE_RELEASE, BASE_PYTHON = "trixie", "python=3.14"
 BASE, IMAGE = f"localhost/base:{BASE_RELEASE}-{BASE_PYTHON.replace('=', '')}", "localhost/twistedetcd"
 MMDEBSTRAP = (
-    *("mmdebstrap", "--quiet", "--variant=apt", "--dpkgopt=force-unsafe-io"),
+    *("mmdebstrap", "--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io"),
     *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")),
 )
 READY_SECONDS_MAX = 180.0
