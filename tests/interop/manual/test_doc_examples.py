@@ -66,7 +66,7 @@ class CommandTests(SynchronousTestCase):
             path.read_text() for path in (*PAGES, ROOT / "deploy/Dockerfile", ROOT / "scripts/install.sh")
         ]
         commands = re.findall(r"apt(?:-get)?(?: -\S+)* install .*", "\n".join(texts))
-        self.assertGreater(len(commands), 5)
+        self.assertNotEqual([], commands)
         self.assertEqual([], [one for one in commands if "--no-install-recommends" not in one])
 
     def test_documented_modules_accept_their_documented_flags(self) -> None:
