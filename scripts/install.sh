@@ -133,7 +133,7 @@ step_berkeleydb() {
     "$python" -c 'import berkeleydb' 2>/dev/null && return
     needed='gcc libc6-dev libdb5.3-dev'
     "$python" -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' ||
-        needed="$needed python3-dev"
+        needed="$needed python$("$python" -c 'import sysconfig; print(sysconfig.get_python_version())')-dev"
     # The headers may be there without Debian's packages, so try to build in any case.
     log=$VENV/berkeleydb.log
     # shellcheck disable=SC2086
