@@ -113,11 +113,11 @@ class MemberTests(SynchronousTestCase):
             arguments = shlex.split(command)[1:]
             self.assertEqual(expected, output_of([etcdctl, f"--endpoints={server.endpoint}", *arguments]))
 
-    def test_first_examples_of_the_index_and_the_client_page_run_as_files(self) -> None:
+    def test_first_examples_of_the_readme_the_index_and_the_client_page_run_as_files(self) -> None:
         server = our_server(self.mktemp())
         self.addCleanup(server.clean_up)
         server.start()
-        for page in ("index.md", "client.md"):
+        for page in ("../README.md", "index.md", "client.md"):
             [program, *_] = re.findall(r"(?s)```py(?:thon)?\n(.*?)```", (DOCS / page).read_text())
             self.assertIn("127.0.0.1:2379", program)
             program = program.replace("127.0.0.1:2379", server.endpoint)
