@@ -4,12 +4,13 @@ Link the API reference to Python's and Twisted's documentation without downloadi
 `make docs` uses `System` as pydoctor's system class.
 """
 
+import ast
 import builtins
 import inspect
 import sys
 from pkgutil import resolve_name
 
-from pydoctor import model
+from pydoctor import astbuilder, model
 from pydoctor.sphinx import SphinxInventory
 
 PYTHON = "https://docs.python.org/3/library/"
@@ -39,8 +40,21 @@ class ImportingInventory(SphinxInventory):
         return f"{TWISTED}{name}.html" if has_page else f"{TWISTED}{parent}.html#{last}"
 
 
+class AliasBuilder(astbuilder.ASTBuilder):
+    """Documents a module's ``type`` statements, which pydoctor ignores, as assignments."""
+
+    def processModuleAST(self, mod_ast: ast.Module, mod: model.Module) -> None:
+        """Replace the statements, and build the module's documentation."""
+        for position, node in enumerate(mod_ast.body):
+            if isinstance(node, ast.TypeAlias):
+                mod_ast.body[position] = ast.copy_location(ast.Assign([node.name], node.value), node)
+        super().processModuleAST(mod_ast, mod)
+
+
 class System(model.System):
     """A pydoctor system that resolves external links with `ImportingInventory`."""
+
+    defaultBuilder = AliasBuilder
 
     def __init__(self, options: model.Options | None = None) -> None:
         super().__init__(options)
