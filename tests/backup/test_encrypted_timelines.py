@@ -4,6 +4,9 @@ import errno
 import json
 import shutil
 from io import BytesIO
+from unittest.mock import patch
+
+from twisted.internet.defer import Deferred
 
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.keys import generate_key, join_keys
@@ -194,6 +197,48 @@ class EncryptedTimelineTests(BackupCase):
         [warning] = self.backups.warnings()
         self.assertRegex(warning.message, f"{self.old.id}.*unencrypted")
         self.assert_uploads_nothing_once_mounted(volume)
+
+    def test_mount_point_that_refuses_writes_does_not_show_that_the_backup_is_plain(self):
+        def write(name, content):
+            if not self.source.exists() and self.start_count > 1:
+                raise OSError(errno.EACCES, "access denied")
+            write_file(name, content)
+
+        write_file = self.target.write
+        self.patch(self.target, "write", write)
+        self.assert_uploads_nothing_once_mounted(self.drop_key_while_unmounted())
+
+    def test_snapshot_that_is_the_first_upload_after_the_encrypted_backup_returns_is_refused(self):
+        volume = self.drop_key_while_unmounted()
+        shutil.rmtree(self.source)
+        volume.rename(self.source)
+        encrypted_files = self.files("*")
+        request = Deferred.fromCoroutine(self.backups.take_snapshot())
+        self.disk_member.end_turn()
+        self.advance(2)
+        self.assertIn(self.old.id, self.failureResultOf(request).getErrorMessage())
+        self.assertEqual(encrypted_files, self.files("*"))
+        self.stop()
+
+    def test_plain_member_lists_a_target_with_backups_only_once_while_its_first_upload_fails(self):
+        def names(directory, after="", prefix=""):
+            listed.append(directory)
+            return list_all(directory, after, prefix)
+
+        def write(name, content):
+            raise OSError(errno.ENOSPC, "no space")
+
+        timeline = self.run_with(None)
+        self.disk.remove(self.state_path)
+        listed, list_all = [], self.target.names
+        self.patch(self.target, "names", names)
+        with patch.object(self.target, "write", write):
+            self.start()
+            self.put(3)
+        self.assertEqual(1, listed.count(""))
+        self.put(3)
+        self.stop()
+        self.assertEqual(2, len(list(timeline.parent.glob("*/*.db"))))
 
     def test_member_that_has_dropped_the_key_fills_an_emptied_target_and_warns_only_for_a_while(self):
         self.drop_key_while_unmounted()

@@ -35,8 +35,8 @@ def choose_earlier_key(timelines: Sequence[EarlierTimeline]) -> str:
     return max(timelines, key=lambda one: (one.is_ours, one.last_activity_ms, one.key_id)).key_id
 
 
-def find_earlier_key(config: Config, target: Target, history: History, member_directory: str) -> str:
-    """Return the ID of the key that the cluster has last encrypted with; empty if none.  This blocks."""
+def find_earlier_key(config: Config, target: Target, history: History, member_directory: str) -> str | None:
+    """Return the ID of the cluster's last key: empty if none, `None` without any timeline.  This blocks."""
     try:
         timelines = find_timelines(target)
     except OSError as error:
@@ -44,7 +44,7 @@ def find_earlier_key(config: Config, target: Target, history: History, member_di
             raise
         timelines = find_timelines(target, member_directory)  # The member may list only its own files.
     if not any(one.key_id for one in timelines):
-        return ""
+        return "" if timelines else None
     earlier = []
     for timeline in timelines:
         coverage = Coverage(timeline, warn=lambda _: None)
