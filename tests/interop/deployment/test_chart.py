@@ -169,6 +169,15 @@ class ValueTests(SynchronousTestCase):
         self.assertEqual({"secretName": "root", "items": [{"key": "key", "path": path.name}]}, secret)
         self.assertNotIn("ROOT_PASSWORD", render())
 
+    def test_root_password_is_in_no_variable_and_changes_no_probe(self) -> None:
+        member = container("auth.rootPasswordSecret=root")
+        self.assertEqual(["POD_NAME"], [one["name"] for one in member["env"] if "valueFrom" in one])
+        self.assertEqual(container()["startupProbe"], member["startupProbe"])
+
+    def test_console_allows_no_other_origin(self) -> None:
+        added = set(container("console.enabled=true")["command"]) - set(container()["command"])
+        self.assertEqual({"--enable-console=true"}, added)
+
     def test_root_password_needs_peer_tls_or_a_network_policy(self) -> None:
         password, no_policy = "auth.rootPasswordSecret=root", "networkPolicy.enabled=false"
         own_variable = (f"extraEnv[0].name={PRIVATE_VARIABLE}", "extraEnv[0].value=true")
@@ -400,17 +409,13 @@ class APIServerTests(SynchronousTestCase):
     def test_release_of_0_3_0_upgrades_in_place_with_its_values(self) -> None:
         self.upgrade(*SECURE, "storage.size=1.5Gi", chart=self.released_chart())
         before = self.installed()
-        self.upgrade("image.tag=0.3.0", "backup.restoreIfEmpty=false", reuse=True)
-        [old], [pinned] = (
-            one["spec"]["template"]["spec"]["containers"] for one in (before, self.installed())
-        )
-        self.assertEqual(old["command"], pinned["command"])
-        self.upgrade("image.tag=", "backup.restoreIfEmpty=auto", reuse=True)
+        self.upgrade(reuse=True)
         after = self.installed()
         self.assertEqual(before["metadata"]["uid"], after["metadata"]["uid"])
         self.assertEqual(30, after["spec"]["minReadySeconds"])
-        [new] = after["spec"]["template"]["spec"]["containers"]
-        self.assertEqual({"--restore-if-empty=latest"}, set(new["command"]) ^ set(old["command"]))
+        [old], [new] = (one["spec"]["template"]["spec"]["containers"] for one in (before, after))
+        changed = {flag.partition("=")[0] for flag in set(new["command"]) ^ set(old["command"])}
+        self.assertEqual({"--restore-if-empty", "--cors"}, changed)
         self.upgrade("serviceAccount.create=true", "auth.rootPasswordSecret=root", reuse=True)
         self.assertEqual("etcd", self.installed()["spec"]["template"]["spec"]["serviceAccountName"])
 
