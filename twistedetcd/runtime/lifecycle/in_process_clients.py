@@ -92,6 +92,12 @@ class InProcessClients:
         for channel in self._channels():
             channel.detach()
 
+    def hold_calls(self) -> None:
+        """Delay the calls of the present clients until the end of the start."""
+        if self._may_hold_calls:
+            for channel in self._channels():
+                channel.hold()
+
     def stop_holding_calls(self) -> None:
         """Fail the calls that wait for the end of a start, and any later ones that would."""
         self._may_hold_calls = False
