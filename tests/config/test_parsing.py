@@ -166,6 +166,7 @@ class DefaultsTests(SynchronousTestCase):
             "explicit_flags",
             "has_detected_peer_url",
             "root_password",
+            "empty_cluster_refusal",
         }
         groups = (*SUPPORTED_FLAGS.values(), FILE_ONLY_SETTINGS)
         self.assertEqual(fields, {flag.config_field for flags in groups for flag in flags})

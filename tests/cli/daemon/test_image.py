@@ -154,24 +154,25 @@ class ImageTests(SynchronousTestCase):
         except ConfigError as error:
             self.assertIn("ALLOW_NONE_AUTHENTICATION", str(error))
             return "refuses"
+        if "ALLOW_NONE_AUTHENTICATION" in config.empty_cluster_refusal:
+            return "refuses unless it finds data"
         return "warns" if "ALLOW_NONE_AUTHENTICATION" in "".join(config.warnings) else "starts"
 
-    def test_member_without_a_password_only_warns_if_authentication_may_be_on(self) -> None:
+    def test_member_without_a_password_may_get_data_but_begins_no_empty_cluster(self) -> None:
         member = ("--name=a", "--initial-advertise-peer-urls=http://a:1")
         two_members, auto = "--initial-cluster=a=http://a:1,b=http://b:1", "--initial-cluster-state=auto"
+        later = "refuses unless it finds data"
         for flags, expected in (
             ([two_members], "refuses"),
-            ([auto, "--initial-cluster=a=http://a:1"], "refuses"),
-            ([auto, "--initial-cluster=b=http://b:1"], "warns"),
-            ([auto, two_members], "warns"),
-            (["--initial-cluster-state=existing", two_members], "warns"),
-            (["--restore-if-empty=latest", "--backup-to=/backups"], "warns"),
+            ([auto, two_members], later),
+            (["--initial-cluster-state=existing", two_members], later),
+            (["--restore-if-empty=latest", "--backup-to=/backups"], later),
             (["--root-password-file=password"], "starts"),
         ):
             self.assertEqual(expected, self.outcome_without_anonymous_clients(*member, *flags), flags)
         self.assertEqual("starts", self.outcome_without_anonymous_clients(ETCD_ROOT_PASSWORD="hunter2"))
         self.add_data(self.ours)
-        self.assertEqual("warns", self.outcome_without_anonymous_clients())
+        self.assertEqual(later, self.outcome_without_anonymous_clients())
 
     def test_client_certificates_replace_the_password_only_on_urls_with_tls(self) -> None:
         tls = ("--cert-file=cert", "--key-file=key", "--advertise-client-urls=https://a:1")
