@@ -1,6 +1,7 @@
 """`atomically`: expiring keys, and the turns of one client's conflicting calls."""
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.task import deferLater
 
 from tests.client.test_client import ClientCase
 from twistedetcd.client.client import EtcdClient
@@ -158,6 +159,30 @@ class TurnTests(ClientCase):
         preparation.callback(None)
         self.assertEqual(12, self.result(call))
         self.assertEqual(2, len(attempts))
+
+    def test_calls_that_are_slow_before_their_first_read_repeat_that_work_side_by_side(self):
+        preparing, preparing_counts = set(), []
+
+        async def prepare_and_count(txn):
+            preparing.add(txn)
+            preparing_counts.append(len(preparing))
+            await deferLater(self.running.clock, TURN_SECONDS_MAX / 2)
+            preparing.remove(txn)
+            return await self.count(txn)
+
+        calls = [self.client.atomically(prepare_and_count) for _ in range(4)]
+        self.assertEqual([1, 2, 3, 4], sorted(self.result(gatherResults(calls), seconds=10)))
+        self.assertEqual([1, 2, 3, 4, 1, 2, 3], preparing_counts[:7])
+
+    def test_call_that_is_slow_before_its_first_read_yields_to_a_turn_only_once(self):
+        async def prepare_and_count(txn):
+            await deferLater(self.running.clock, TURN_SECONDS_MAX / 5)
+            return await self.count(txn)
+
+        call, stuck = self.start_stuck_turn()
+        self.assertEqual(1, self.result(self.client.atomically(prepare_and_count), TURN_SECONDS_MAX * 3 / 4))
+        stuck.callback(None)
+        self.result(call)
 
     def test_call_on_another_key_takes_no_turn(self):
         call, stuck = self.start_stuck_turn()
