@@ -1,5 +1,6 @@
 """The high-level client, against an in-process member with a fake clock."""
 
+import copy
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -243,6 +244,15 @@ class ArgumentTests(ClientCase):
             for given in (iter(urls), dict.fromkeys(urls).keys(), ",".join(urls)):
                 self.client.add_member(given)
                 self.assertEqual(urls, list(call.call_args.args[1].peerURLs))
+
+
+class CopyTests(ClientCase):
+    def test_shallow_copy_shares_the_connection_or_the_records(self):
+        self.result(copy.copy(self.client).put("k", "v"))
+        mirror = self.client.mirror("k")
+        self.addCleanup(mirror.cancel)
+        self.result(mirror.wait_synced())
+        self.assertEqual(b"v", copy.copy(mirror).records[b"k"].value)
 
 
 class PrefixTests(ClientCase):

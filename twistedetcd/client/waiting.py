@@ -74,9 +74,16 @@ def when_garbage_collected(owner: object, clock: Any, release: Callable[[], obje
 def refuse_pickling(_: object) -> NoReturn:
     """Serve as ``__reduce__``, so that the error gives the remedy instead of naming an internal object."""
     raise TypeError(
-        "a twistedetcd client, or a lock, mirror or other object of a client, cannot be copied or sent to "
-        "another process: pass the endpoints instead, and connect in the child"
+        "a twistedetcd client, or a lock, mirror or other object of a client, cannot be deep-copied or sent "
+        "to another process: pass the endpoints instead, and connect in the child"
     )
+
+
+def copy_attributes[OwnerT](owner: OwnerT) -> OwnerT:
+    """Serve as ``__copy__`` beside `refuse_pickling`, which `copy.copy` would otherwise call."""
+    duplicate = object.__new__(type(owner))
+    vars(duplicate).update(vars(owner))
+    return duplicate
 
 
 def require_reactor_thread(clock: Any) -> None:
