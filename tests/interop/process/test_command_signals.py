@@ -39,6 +39,7 @@ PLAIN = f"exec {WORKER}"
 SCRIPT = f"{WORKER}; true"
 BACKGROUND = f"{WORKER} & wait"
 FAILING_TRAP = f"trap 'exit 1' TERM; {BACKGROUND}"
+SUCCEEDING_TRAP = f"trap 'exit 0' TERM; {BACKGROUND}"
 OTHER_GROUP = f"timeout 900 {WORKER}; true"
 ORPHAN = f"({WORKER} &); {UNTIL_FINISHED}"
 DAEMON = f"(setsid {WORKER} &); {UNTIL_FINISHED}"
@@ -201,6 +202,7 @@ LOCK_ROWS = {
     "passes_on_the_reload_of_systemd": Row(SYSTEMD, PLAIN, to_tool(SIGHUP), [SIGHUP], PROTECTED),
     "waits_for_the_child_of_a_shell": Row(SUPERVISOR, SCRIPT, to_group(SIGTERM), [SIGTERM], PROTECTED),
     "waits_after_a_trap_fails": Row(SUPERVISOR, FAILING_TRAP, to_group(SIGTERM), [SIGTERM], PROTECTED),
+    "waits_after_a_trap_succeeds": Row(SUPERVISOR, SUCCEEDING_TRAP, to_group(SIGTERM), [SIGTERM], PROTECTED),
     "waits_for_another_group": Row(SUPERVISOR, OTHER_GROUP, to_group(SIGTERM), [], PROTECTED),
     "waits_after_sigkill_to_the_shell": Row(SUPERVISOR, SCRIPT, Scene.kill_shell, [], PROTECTED),
     "does_not_wait_for_a_daemon": Row(SUPERVISOR, DAEMON, to_group(SIGTERM), [], LEFT),
