@@ -4,6 +4,8 @@ import re
 import shutil
 from pathlib import Path
 
+from twisted.trial.unittest import SynchronousTestCase
+
 from tests.interop.backing_up import wait_for_log
 from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
 from tests.interop.manual.emergency_commands import BUMP, REBUILD, Operator, commands_of, recovery_commands
@@ -206,3 +208,12 @@ class SelfManagingTests(RolledBackDisks, ClusterCase):
 @if_long
 class SeparateWALTests(RolledBackDisks, ClusterCase):
     has_wal_dirs = True
+
+
+class OverwrittenMemberTests(SynchronousTestCase):
+    def test_advice_includes_the_choice_of_a_history(self):
+        """The target still has the member's former history, so the next automatic restore would wait."""
+        advice = section(DOCS / "emergencies.md", "The members disagree")
+        [keep_step] = re.findall(r"(?m)^(\d+)\. .*`backup keep`", advice)
+        [steps] = re.findall(r"do only steps (.*)", advice)
+        self.assertIn(keep_step, re.findall(r"\d+", steps))
