@@ -4,7 +4,7 @@ import errno
 import json
 import shutil
 from io import BytesIO
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from twisted.internet.defer import Deferred
 
@@ -239,6 +239,16 @@ class EncryptedTimelineTests(BackupCase):
         self.put(3)
         self.stop()
         self.assertEqual(2, len(list(timeline.parent.glob("*/*.db"))))
+
+    def test_plain_member_checks_an_empty_bucket_only_once_because_it_is_no_mount_point(self):
+        names = Mock(wraps=self.target.names)
+        self.patch(self.target, "names", names)
+        with patch.object(self.target, "write", side_effect=OSError(errno.EACCES, "access denied")):
+            self.start(backup_to="s3://bucket/prefix")
+            self.put(3)
+        self.assertEqual(1, [call.args[0] for call in names.call_args_list].count(""))
+        self.put(3)
+        self.stop()
 
     def test_member_that_has_dropped_the_key_fills_an_emptied_target_and_warns_only_for_a_while(self):
         self.drop_key_while_unmounted()
