@@ -145,6 +145,7 @@ class RestoreChecker:
         try:
             plan = plan_restore(coverage, point, lambda warning: None)
             state = self._restore(coverage, plan)
+            is_last = point.revision is None or plan.is_open_ended or self._precedes_write(coverage, state)
         except BackupError as error:
             self.counts["refusals"] += 1
             if is_offered or (coverage.ranges and "--to=" not in str(error)):
@@ -155,7 +156,7 @@ class RestoreChecker:
             self._report_problem(f"{subject} gave a state that never existed")
         elif point.revision not in (None, state.revision):
             self._report_problem(f"{subject} gave revision {state.revision}")
-        elif point.revision is not None and not (plan.is_open_ended or self._precedes_write(coverage, state)):
+        elif not is_last:
             self._report_problem(f"{subject} did not give the last state at that revision")
         elif point.time_ms is not None and not self._was_current_at(coverage, plan, state, point.time_ms):
             self._report_problem(f"{subject} gave revision {state.revision}, which is of another time")
