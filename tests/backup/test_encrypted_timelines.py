@@ -11,10 +11,13 @@ from twisted.internet.defer import Deferred
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.keys import generate_key, join_keys
 from tests.tiers import extended
+from twistedetcd.backup.earlier_key import find_earlier_key
 from twistedetcd.backup.names import parse_segment_names
+from twistedetcd.backup.records import HistoryRecord, write_record
 from twistedetcd.backup.segments import decode_segment, encode_segment
 from twistedetcd.backup.service import INCIDENT_REMINDER_SECONDS
 from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.conventions.history import History
 
 SHORT_WINDOW = {"backup_interval_seconds": 30, "backup_keep": 2}
 
@@ -167,6 +170,16 @@ class EncryptedTimelineTests(BackupCase):
         self.run_with(self.old)
         self.assertFalse(self.run_with(None).exists())
         self.assertIn(self.old.id, self.messages[0])
+
+    def test_key_of_a_cluster_with_other_seeds_counts_only_if_that_cluster_is_an_ancestor(self):
+        [path] = self.run_with(self.old).glob("*.json")
+        path.unlink()
+        path_prefix = str(path.relative_to(self.source)).rpartition("-")[0]
+        write_record(self.target, path_prefix, HistoryRecord("first", "token"))
+        config = Mock(initial_cluster_token="another", configured_seed_urls=())
+        for ancestor_id, key_id in (("first", self.old.id), ("unrelated", "")):
+            history = History(cluster_id=1, ancestor_ids=(ancestor_id,))
+            self.assertEqual(key_id, find_earlier_key(config, self.target, history, ""))
 
     def drop_key_while_unmounted(self):
         """Start the member without its key, while the encrypted backup is away.  Return where that is."""

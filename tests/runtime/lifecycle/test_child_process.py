@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 from functools import partial
+from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -31,3 +32,11 @@ class ChildProcessTests(SynchronousTestCase):
         for executable in (None, "uwsgi", os.path.abspath("removed/python")):
             self.patch(sys, "executable", executable)
             self.assertEqual(os.getpid(), call_in_child_process(os.getpid))
+
+    def test_application_that_embeds_the_interpreter_is_not_started_again(self):
+        application = Path(self.mktemp()).absolute().with_name("uwsgi")
+        application.write_text('#!/bin/sh\ntouch "$0.started"\n')
+        application.chmod(0o755)
+        self.patch(sys, "executable", str(application))
+        self.assertEqual(os.getpid(), call_in_child_process(os.getpid))
+        self.assertFalse(application.with_suffix(".started").exists())
