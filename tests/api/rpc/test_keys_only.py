@@ -67,6 +67,7 @@ class LMDBKeysOnlyTests(APICase):
             self.running.end_turn()
             self.running.pump(0.00001)
         self.assertLess(tracemalloc.get_traced_memory()[1], HEAP_BYTES_MAX)
+        tracemalloc.clear_traces()  # What earlier calls leave, such as their responses, would add up.
         return call
 
     def range(self, **fields: Any) -> RangeResponse:
