@@ -23,7 +23,7 @@ SOURCE_DIRECTORIES = ("/twistedetcd/", "/tests/disk/")
 STEPS = 90  # more disk changes than a start, a segment rotation and a snapshot make
 SEEDS = 40
 OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=4096)
-# Syncs that these scenarios do not need, each with a test of its own: tests.wal.test_crash, test_recovery.
+# Syncs that these scenarios do not need.  Each has a test in tests.wal, tests.files or test_recovery.
 TESTED_ELSEWHERE = {
     "JournalBackend.__init__": "what the backend reads when it is opened must be durable",
     "SegmentPreallocator._fill_durably": "no save waits until the zeros of a whole segment are on the disk",
@@ -31,6 +31,7 @@ TESTED_ELSEWHERE = {
     "recover": "a data directory was copied, and the copy is in memory only",
     "SnapshotFiles._rewrite_and_fsync_file": "the same applies to the copied snapshot files",
     "_truncate_torn_tail": "what a repair cuts off is still there in a copy",
+    "discard_history": "a member that joins writes no history of its own before it creates its WAL",
 }
 
 
