@@ -8,8 +8,8 @@ from typing import Any
 
 from benchmarks.harness.certificate import Certificate
 from benchmarks.harness.processes import BenchError, ChildProcesses
-from benchmarks.harness.programs import free_ports
 from benchmarks.harness.servers import Server, log_tail
+from twistedetcd.testing.ports import free_ports
 
 PROGRAM = "kube-apiserver"
 SECONDS_MAX = 300.0

@@ -4,7 +4,6 @@ import importlib.util
 import os
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -14,6 +13,7 @@ from typing import NamedTuple
 
 from benchmarks.harness.certificate import Certificate
 from benchmarks.harness.processes import BenchError
+from twistedetcd.testing.ports import free_ports
 
 OURS = "twistedetcd"
 VERSION_SECONDS_MAX = 10.0
@@ -173,9 +173,7 @@ def etcd_program(program: str) -> Program:
         command = [program, *flags(member_config), LARGE_QUOTA]
         # On a TLS port shared with HTTP, etcd serves gRPC through Go's HTTP server, which is much slower.
         if member_config.certificate is not None and _HTTP_URLS in _output([program, "--help"]):
-            port = next(
-                port for port in free_ports(3) if port not in (member_config.port, member_config.peer_port)
-            )
+            [port] = free_ports(1)
             command.append(f"{_HTTP_URLS}=https://127.0.0.1:{port}")
         return command
 
@@ -288,12 +286,3 @@ def flags(member_config: MemberConfig) -> list[str]:
             "--peer-client-cert-auth",
         ]
     return argv
-
-
-def free_ports(count: int) -> list[int]:
-    """Return free ports of the loopback interface."""
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [int(listener.getsockname()[1]) for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
