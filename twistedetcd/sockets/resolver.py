@@ -6,6 +6,8 @@ minute when name servers do not respond.  In Twisted's thread pool, a few such l
 and block process exit.  Twisted also rejects hostnames with underscores, which containers use.
 """
 
+# Otherwise the first lookup imports this codec in its thread, and a child that is forked meanwhile never can.
+import encodings.idna  # noqa: F401
 import socket
 from collections.abc import Callable, Sequence
 from threading import Thread
