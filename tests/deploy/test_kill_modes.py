@@ -9,7 +9,7 @@ from tests.deploy.sandbox import Sandbox, SandboxCase, eventually
 from tests.interop.process import counting_worker
 
 BIN = "/opt/twistedetcd/bin"
-WORKER = "python3 /shared/counting_worker.py"
+WORKER = f"{BIN}/python /shared/counting_worker.py"
 LOCK = f"{BIN}/twistedetcdctl --command-timeout=60s lock --ttl=60 $unit -- sh -c '{WORKER}; true'"
 """The worker is the child of a shell, which ends on SIGTERM and passes nothing on."""
 RUN_URL = "http://127.0.0.1:3379"
