@@ -13,6 +13,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from twistedetcd.bridge.forks import pausable_threads
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.logs import forward_logs_to_logging, is_background_thread
 from twistedetcd.client.waiting import current_thread_id, refuse_pickling
@@ -76,6 +77,8 @@ class ReactorThread:
             self.reactor.removeReader(self.reactor.waker)
             self.reactor.waker = None
             raise
+        if not (runs_member or self.is_greenlet):  # A member has other threads too.
+            pausable_threads.add(self._submit_pause)
 
     @property
     def is_in_forked_child(self) -> bool:
@@ -121,6 +124,9 @@ class ReactorThread:
             self.reactor.callFromThread(self._run_submitted_calls)
             self._run_count_at_wakeup = run_count
         return True
+
+    def _submit_pause(self, pause: Callable[[], object]) -> bool:
+        return self.can_be_waited_for and self.submit(pause)
 
     def _run_submitted_calls(self) -> None:
         self._run_count += 1
@@ -168,6 +174,7 @@ class ReactorThread:
     def _run_reactor(self) -> None:
         self.reactor.thread_id = current_thread_id()
         self.reactor.run(installSignalHandlers=False)
+        pausable_threads.discard(self._submit_pause)
         self._has_reactor_stopped = True
         self.reactor.waker = None  # closes its pipe
         self._run_submitted_calls()

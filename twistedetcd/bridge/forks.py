@@ -1,0 +1,55 @@
+"""
+Pauses the threads of network clients while the process forks.
+
+A child inherits every lock that another thread holds, such as one of OpenSSL's or that of a module which is
+being imported, and hangs when it needs that lock.  Between two callbacks, a reactor's thread holds none.
+"""
+
+# Its fork hook takes a lock that a callback may need.  A hook that is registered later runs earlier.
+import logging  # noqa: F401
+import os
+from _thread import LockType, allocate_lock, get_ident  # the names, which gevent may replace later
+from collections.abc import Callable
+from functools import partial
+
+PAUSE_SECONDS_MAX = 2.0
+"""
+Limits each side's wait, because a callback may need a lock that the forking thread holds.
+
+The longest callback is that of a first TLS connection, which takes well under a second.
+"""
+
+type Submit = Callable[[Callable[[], object]], bool]
+"""Calls a function in a reactor's thread.  Returns false if the caller cannot wait for that thread."""
+
+pausable_threads: set[Submit] = set()
+_resume_lock_by_forking_thread: dict[int, LockType] = {}
+
+
+def _held_lock() -> LockType:
+    lock = allocate_lock()
+    lock.acquire()
+    return lock
+
+
+def _stay_paused(paused: LockType, resume: LockType) -> None:
+    paused.release()
+    if resume.acquire(timeout=PAUSE_SECONDS_MAX):
+        resume.release()  # for the other clients' threads
+
+
+def _pause_threads() -> None:
+    resume = _resume_lock_by_forking_thread[get_ident()] = _held_lock()
+    # In one order, so that two forking threads do not wait for each other.
+    for submit in sorted(pausable_threads, key=hash):
+        paused = _held_lock()
+        if submit(partial(_stay_paused, paused, resume)):
+            paused.acquire(timeout=PAUSE_SECONDS_MAX)
+
+
+def _resume_threads() -> None:
+    _resume_lock_by_forking_thread.pop(get_ident()).release()
+
+
+if hasattr(os, "register_at_fork"):  # Windows cannot fork.
+    os.register_at_fork(before=_pause_threads, after_in_parent=_resume_threads)
