@@ -23,7 +23,8 @@ type Submit = Callable[[Callable[[], object]], bool]
 """Calls a function in a reactor's thread.  Returns false if the caller cannot wait for that thread."""
 
 pausable_threads: set[Submit] = set()
-_resume_lock_by_forking_thread: dict[int, LockType] = {}
+_resume_locks_by_forking_thread: dict[int, list[LockType]] = {}
+"""A thread has several locks if a signal handler forks during that thread's pause."""
 
 
 def _held_lock() -> LockType:
@@ -39,7 +40,11 @@ def _stay_paused(paused: LockType, resume: LockType) -> None:
 
 
 def _pause_threads() -> None:
-    resume = _resume_lock_by_forking_thread[get_ident()] = _held_lock()
+    resume = _held_lock()
+    locks = _resume_locks_by_forking_thread.setdefault(get_ident(), [])
+    locks.append(resume)
+    if len(locks) > 1:  # A thread that is paused already could not respond.
+        return
     # In one order, so that two forking threads do not wait for each other.
     for submit in sorted(pausable_threads, key=hash):
         paused = _held_lock()
@@ -48,8 +53,13 @@ def _pause_threads() -> None:
 
 
 def _resume_threads() -> None:
-    _resume_lock_by_forking_thread.pop(get_ident()).release()
+    if locks := _resume_locks_by_forking_thread.get(get_ident()):  # Ctrl-C may have interrupted the pause.
+        locks.pop().release()
 
 
 if hasattr(os, "register_at_fork"):  # Windows cannot fork.
-    os.register_at_fork(before=_pause_threads, after_in_parent=_resume_threads)
+    os.register_at_fork(
+        before=_pause_threads,
+        after_in_parent=_resume_threads,
+        after_in_child=_resume_locks_by_forking_thread.clear,
+    )

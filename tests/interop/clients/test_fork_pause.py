@@ -8,7 +8,7 @@ from tests.interop.clients.test_client_lifetime import run_python
 from twistedetcd.testing.server import ServerMixin
 
 PRELUDE = """
-import logging, os, sys, threading, time
+import logging, os, signal, sys, threading, time
 from twistedetcd import sync
 from twistedetcd.bridge import forks, thread
 
@@ -55,6 +55,25 @@ class ForkPauseTests(ServerMixin, SynchronousTestCase):
         self.run_program("""
             reactor_thread = thread.ReactorThread()
             reactor_thread.submit(fork_and_check)
+            reactor_thread.stop()
+            reactor_thread.join()
+        """)
+
+    def test_signal_handler_may_fork_while_a_fork_waits_for_a_callback(self):
+        self.run_program("""
+            def on_signal(number, frame):
+                fork_and_check()
+                has_forked.set()
+
+            def callback():
+                time.sleep(0.3)
+                signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+                has_forked.wait()
+
+            reactor_thread, has_forked = thread.ReactorThread(), threading.Event()
+            signal.signal(signal.SIGUSR1, on_signal)
+            reactor_thread.submit(callback)
+            fork_and_check()
             reactor_thread.stop()
             reactor_thread.join()
         """)
