@@ -204,6 +204,16 @@ def call(channel: grpc.Channel, path: str, request: Any, seconds_max: float = CA
     return handle(request, timeout=seconds_max)
 
 
+def read_complete_lines(log: Path) -> str:
+    """
+    Return a log without its last line, if that is unfinished.
+
+    Linux lets a reader see part of a single ``write``, up to a page boundary, and a kill can leave it so.
+    """
+    lines, newline, _ = log.read_bytes().rpartition(b"\n")
+    return (lines + newline).decode(errors="replace")
+
+
 def wait_until(
     condition: Callable[[], bool],
     description: str,

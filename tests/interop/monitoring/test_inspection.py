@@ -40,6 +40,7 @@ class InspectionTests(SynchronousTestCase):
             http.request("GET", "/console/")
             self.assertEqual(404, http.getresponse().status)
         self.assertEqual([("127.0.0.1", 4)], [(row.address, row.requests) for row in client.top().clients])
+        server.stop()  # A thread writes each log, so only the exit completes them.
         for path, marker in ((server.directory / "audit", "KV/Put"), (server.log, "request stats")):
             lines = [json.loads(line) for line in path.read_text().splitlines() if marker in line]
             self.assertEqual(3, [line["remote"] for line in lines].count(remote))

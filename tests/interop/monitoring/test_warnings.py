@@ -12,7 +12,7 @@ from urllib.request import urlopen
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import PUT, Members
-from tests.interop.servers import ENVIRONMENT, our_server, script, wait_until
+from tests.interop.servers import ENVIRONMENT, our_server, read_complete_lines, script, wait_until
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.pb.rpc_pb2 import PutRequest
@@ -103,7 +103,7 @@ class DeletionTests(SynchronousTestCase):
         server.call(PUT, PutRequest(key=b"key", value=VALUE))
         # Moved first, because a new member still creates and renames files, which would make rmtree fail.
         shutil.rmtree(server.data.rename(server.directory / "deleted"))
-        wait_until(lambda: "was deleted" in server.log.read_text(), "the warning", server.log)
+        wait_until(lambda: "was deleted" in read_complete_lines(server.log), "the warning", server.log)
         command = re.findall(r"was deleted[^`]*`([^`]*)`", server.log.read_text())[0]
         operator_environment = {
             **ENVIRONMENT,

@@ -9,7 +9,7 @@ from random import Random
 
 from tests.certificates import Authority
 from tests.interop.clusters import MEMBER_ADD, PUT, ClusterCase, Load, Members
-from tests.interop.servers import wait_until
+from tests.interop.servers import read_complete_lines, wait_until
 from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest, PutRequest
 from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS
@@ -45,7 +45,7 @@ class PeerCase(ClusterCase):
 
     def rejections(self, name: str = "m1") -> list[str]:
         """Return a member's logged reasons for rejecting peers, in order."""
-        lines = [json.loads(line) for line in self.members[name].log.read_text().splitlines()]
+        lines = [json.loads(line) for line in read_complete_lines(self.members[name].log).splitlines()]
         errors = [line["error"] for line in lines if line["msg"] == REJECTED]
         # Ignore simultaneous dials, and members that exited during a handshake.
         return [error for error in errors if not error.startswith("the connection was lost")]

@@ -25,6 +25,7 @@ from tests.interop.servers import (
     etcdctls,
     free_ports,
     our_server,
+    read_complete_lines,
     reference_server,
     run,
     wait_until,
@@ -63,7 +64,7 @@ class TLSCase(SynchronousTestCase):
 
     def rejections(self) -> list[str]:
         """Return the logged reasons for rejected connections."""
-        lines = [json.loads(line) for line in self.server.log.read_text().splitlines()]
+        lines = [json.loads(line) for line in read_complete_lines(self.server.log).splitlines()]
         output = [line for line in lines if line["msg"].startswith("rejected connection on client endpoint")]
         self.assertEqual({"warn"}, {line["level"] for line in output} or {"warn"})
         return [line["error"] for line in output]

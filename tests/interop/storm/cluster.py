@@ -11,7 +11,7 @@ from twisted.trial.unittest import SkipTest
 from tests.interop.clusters import Members
 from tests.interop.fork_server import ROOT
 from tests.interop.proxy import Proxy
-from tests.interop.servers import run
+from tests.interop.servers import read_complete_lines, run
 from tests.interop.storm.checks import check_exit
 from twistedetcd.backends import berkeleydb
 
@@ -99,7 +99,7 @@ class StormCluster(Members):
         """Stop a member with a signal, and keep its log, which the next start would replace."""
         server = self[name]
         status = server.stop(signal_number)
-        log = self._read_current_log(name)
+        log = read_complete_lines(self[name].log)
         with (server.directory / "earlier-logs").open("a") as file:
             file.write(log)
         server.log.write_text("")
@@ -111,7 +111,7 @@ class StormCluster(Members):
             process = server.process
             status = process.poll() if process else None
             if status is not None and process is server.process:  # Otherwise a job has just stopped it.
-                check_exit(name, status, None, self._read_current_log(name))
+                check_exit(name, status, None, read_complete_lines(self[name].log))
 
     def read_breaches(self) -> list[str]:
         """Return the promises to plugins that the members have broken."""
@@ -120,9 +120,4 @@ class StormCluster(Members):
     def read_log(self, name: str) -> str:
         """Return what all processes of a member have logged."""
         earlier = self[name].directory / "earlier-logs"
-        return (earlier.read_text() if earlier.exists() else "") + self._read_current_log(name)
-
-    def _read_current_log(self, name: str) -> str:
-        # A kill may have cut the last line short.
-        lines, newline, _ = self[name].log.read_text(errors="replace").rpartition("\n")
-        return lines + newline
+        return (earlier.read_text() if earlier.exists() else "") + read_complete_lines(self[name].log)
