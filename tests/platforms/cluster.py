@@ -100,7 +100,7 @@ def write_through_snapshots(members: PlatformMembers) -> Mapping[bytes, int]:
         write_through_live_members()
         members.start(lagging)
         members.wait_for_log(lagging, "applied snapshot")
-        assert "sent database snapshot" in members[leader].log.read_text(), f"{leader} sent no snapshot"
+        members.wait_for_log(leader, "sent database snapshot")
     write_through_live_members()
     return load.acknowledged
 

@@ -6,7 +6,7 @@ import signal
 import socket
 
 from tests.interop.process.test_process import END_SECONDS_MAX, ProcessCase
-from tests.interop.servers import free_ports, read_complete_lines, script
+from tests.interop.servers import READY, free_ports, read_complete_lines, script, wait_until
 from tests.tiers import if_long
 
 
@@ -56,5 +56,7 @@ class DaemonTests(ProcessCase):
     def test_daemon_applies_log_flags_and_redirects_standard_streams_to_its_log(self):
         self.assertEqual(0, self.launch("--log-outputs=mine.log,stderr,stdout"))
         for name in ("mine.log", "twistd.log"):
-            lines = read_complete_lines(self.server.directory / name).splitlines()
+            log = self.server.directory / name
+            wait_until(lambda log=log: READY in log.read_bytes(), "the daemon to serve", log)
+            lines = read_complete_lines(log).splitlines()
             self.assertEqual(1, sum("starting an etcd server" in json.loads(line)["msg"] for line in lines))

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 import grpc
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import open_channel, our_server
+from tests.interop.servers import open_channel, our_server, wait_until
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE
 
@@ -63,4 +63,5 @@ class CrowdedConnectionTests(SynchronousTestCase):
         self.assertTrue(all(next(renewals) for _ in range(4999)))
         with urlopen(f"http://{self.server.endpoint}/metrics") as metrics:
             self.assertIn(b'twistedetcd_requests_refused_total{limit="stalled_streams"} 1', metrics.read())
-        self.assertIn("the limit on stalled_streams is reached", self.server.log.read_text())
+        log = self.server.log
+        wait_until(lambda: "the limit on stalled_streams is reached" in log.read_text(), "the warning", log)

@@ -453,6 +453,7 @@ class ReloadTests(TLSCase):
         os.replace(key_file, self.server_files[1])
         self.assertEqual("renewed", self.server_common_name())
         self.put(self.client_files)
+        self.server.stop()  # A thread writes the log, so only the exit completes it.
         output = self.server.log.read_text()
         self.assertEqual(1, output.count("cannot reload TLS files; keeping the previous ones: "), output)
 
