@@ -175,6 +175,13 @@ class RuleTests(SuiteCase):
         with altered(FramedTransport, "add_peer", reconnect):
             self.assertIn("Rule: A peer with new URLs must stay connected", problems(run("moves")))
 
+    def test_transport_that_carries_only_small_rpc_requests_fails(self):
+        def truncate(real, member, kind, body, timeout_seconds):
+            return real(member, kind, body[:32_000], timeout_seconds)
+
+        with altered(FramedTransport, "ask", truncate):
+            self.assert_rule_fails("large_request", "Rule: An RPC request of 32 KiB")
+
     def test_transport_without_a_timeout_fails_in_a_partition(self):
         with altered(Connection, "_ping", lambda real: None):
             self.assertIn("a silent peer to become inactive", problems(run("active_since")))

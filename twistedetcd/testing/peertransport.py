@@ -87,6 +87,8 @@ FLOOD_MESSAGE_COUNT = 10_000
 """More messages of `FLOOD_MESSAGE_BYTES` each than a transport may buffer."""
 FLOOD_MESSAGE_BYTES = 4096
 
+_RPC_REQUEST_BYTES_MAX = 32 * 1024
+"""What `IPeerTransport.ask` must carry.  A former leader sends its lease deadlines in such requests."""
 _REFUSAL_SECONDS = 10
 """Simulated time for which a refused member tries to reach its peer."""
 _UNBUFFERED_CHUNKS = (bytes(10_000),) * 100
@@ -636,6 +638,12 @@ class PeerTransportKit(_TestCaseBase):
         first, second = self.one.ask(TWO, "a", b"x", 5.0), self.one.ask(TWO, "b", b"\0" * 10, 5.0)
         self.assertEqual(b"1111 b " + b"\0" * 10, self.wait_for(second))
         self.assertEqual(b"1111 a x", self.wait_for(first))
+
+    def test_large_request(self) -> None:
+        """An RPC request of 32 KiB must arrive intact, or each change of leader resets all leases."""
+        body = (BINARY * _RPC_REQUEST_BYTES_MAX)[:_RPC_REQUEST_BYTES_MAX]
+        self.at_two.answers = lambda sender, kind, got: succeed(b"intact" if got == body else b"changed")
+        self.assertEqual(b"intact", self.wait_for(self.one.ask(TWO, "word", body, 5.0)))
 
     def test_answered_later(self) -> None:
         """A slow RPC must not delay the responses to other RPCs."""
