@@ -66,7 +66,42 @@ class LessorCase(SynchronousTestCase):
 
 
 class ShorteningTests(LessorCase):
-    """Deadlines that a member takes over from its previous run."""
+    """Deadlines that a member takes over from its previous run, or from the previous leader."""
+
+    def test_leader_spares_what_it_has_promised_but_only_until_it_is_demoted(self) -> None:
+        inherited, renewed, reported, granted = ids = range(1, 5)
+        for lease_id in (inherited, renewed, reported):
+            self.grant(lease_id, 60)
+        self.promote(0.0)
+        self.lessor.renew(renewed, 0.0)
+        self.lessor.note_reported(reported)
+        self.grant(granted, 60)
+        self.lessor.shorten(dict.fromkeys(ids, 5.0), 0.0)
+        self.assertEqual([inherited], self.due(5.0))
+        self.promote(10.0)
+        self.lessor.shorten(dict.fromkeys(ids, 5.0), 10.0)
+        self.assertEqual(list(ids), self.due(15.0))
+
+    def test_shortened_lease_leaves_the_queue_when_it_is_revoked(self) -> None:
+        self.grant(1, 60)
+        self.promote(0.0)
+        self.lessor.shorten({1: 5.0}, 0.0)
+        self.lessor.revoke(1)
+        self.assertEqual([], self.due(100.0))
+
+    def test_final_seconds_omit_short_leases_and_those_that_change_after_the_demotion(self) -> None:
+        kept, revoked, granted_again, short = range(1, 5)
+        self.promote(0.0)
+        self.grant(short, 60)
+        self.assertIsNone(self.lessor.final_seconds(60, 10.0))
+        for lease_id in (kept, revoked, granted_again):
+            self.grant(lease_id, 61)
+        seconds = self.lessor.final_seconds(60, 10.0)
+        self.lessor.demote()
+        self.lessor.revoke(revoked)
+        self.lessor.revoke(granted_again)
+        self.grant(granted_again, 61)
+        self.assertEqual([(kept, 51.0)], list(seconds))
 
     def test_shortening_never_extends_a_lease_and_a_renewal_undoes_it(self) -> None:
         shortened, too_long, unlisted, renewed, unknown = range(1, 6)

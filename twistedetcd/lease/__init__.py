@@ -7,8 +7,8 @@ revocation through Raft, and only applying that entry deletes a lease and its ke
 A lease must never expire before the TTL reported to its client has elapsed.  This package reads no clock
 (the time is an argument) and uses no randomness.
 
-Only the leader knows of renewals, which is why a restart or a change of leader resets each lease's TTL.
-``downtime`` has the one exception, which is for a member without peers.
+Only the leader knows of renewals, so the next leader resets each lease's TTL unless it is given the
+deadlines: by its own previous run (``downtime``), or by its predecessor (``server/leases/hand_over.py``).
 
 A renewal does not wait for the leader's disk, unless the same lease is just being granted or revoked.  A
 burst of renewals, or a client that does not read the responses, is slowed down by flow control.  A new leader

@@ -4,7 +4,7 @@ The part of leases that is not replicated: renewal, checkpointing and expiry.
 ``manager`` does that work on the leader, and ``forwarding`` sends it a follower's renewals. ``changes`` finds
 the grants and revocations that the leader has logged but not applied. `twistedetcd.lease` holds the state.
 ``carried`` keeps deadlines across the stops of a member without peers, and ``overdue`` makes its clients
-wait for the revocation of the leases that expired meanwhile.
+wait for the revocation of the leases that expired meanwhile. ``hand_over`` sends deadlines to a successor.
 
 A fast path, with the test that compares it with the general path:
 
