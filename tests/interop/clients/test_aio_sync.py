@@ -196,6 +196,29 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
 
         self.assertRaises(errors.LockLostError, asyncio.run, main())
 
+    def test_ended_lease_starts_no_work_even_with_eager_tasks(self):
+        started = []
+
+        async def work():
+            started.append("work")
+
+        class Awaitable:
+            def __await__(self):
+                return work().__await__()
+
+        async def main():
+            lease = await self.client.lease(600)
+            await lease.revoke()
+            scheduled = asyncio.create_task(work())
+            asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+            for pending in (scheduled, work(), Awaitable()):
+                with self.assertRaises(errors.SessionExpiredError):
+                    await lease.during(pending)
+            self.assertTrue(scheduled.cancelled())
+
+        asyncio.run(main())
+        self.assertEqual([], started)
+
 
 class BlockingTests(ServerMixin, SynchronousTestCase):
     def setUp(self):
