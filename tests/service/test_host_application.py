@@ -13,6 +13,7 @@ from tests.certificates import Authority
 from tests.descriptors import open_files
 from tests.logs import captured_logs
 from tests.service.support import ServiceCase, config_of, our_threads, reactor
+from tests.tiers import extended
 from twistedetcd import Config, EtcdService, aio
 from twistedetcd.client.client import connect
 from twistedetcd.errors import ClientClosedError, StoppedError
@@ -133,6 +134,32 @@ class LibraryTests(ServiceCase):
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
         self.assertEqual(1, done.returncode)
         self.assertIn("unset PURE_PYTHON", done.stderr)
+
+    @extended
+    def test_only_backups_need_zstd(self):
+        program = """if True:
+            import sys
+            sys.modules["_zstd"] = None
+            from twistedetcd import sync
+            from twistedetcd.cli.utl.main import run
+            from twistedetcd.errors import MemberError
+
+            data, backups, url = *sys.argv[1:], "http://127.0.0.1:0"
+            options = dict(data_dir=data, listen_client_urls=url, advertise_client_urls=url)
+            with sync.serve(**options):
+                pass
+            assert run(["defrag", f"--data-dir={data}"]) == 0
+            assert run(["backup", "list", backups]) == 1
+            try:
+                sync.serve(**options, backup_to=backups).__enter__()
+            except MemberError as error:
+                print(error)
+        """
+        command = [sys.executable, "-c", program, self.directory, self.mktemp()]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        self.assertEqual(0, done.returncode, done.stderr)
+        self.assertIn("backups need compression.zstd", done.stdout)
+        self.assertIn("Error: backups need compression.zstd", done.stderr)
 
 
 class Child(Service):

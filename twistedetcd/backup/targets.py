@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
+from importlib import import_module
 from importlib.util import find_spec
 from io import BufferedReader, RawIOBase
 from pathlib import Path
@@ -106,11 +107,18 @@ def write_verified(target: Target, name: str, content: IO[bytes], digest: bytes)
 
 def open_target(location: str, must_exist: bool = False) -> Target:
     """
-    Return the target at a location; raise ``MemberError`` if the location is malformed.
+    Return the target at a location; raise ``MemberError`` if the location is malformed, or a module is missing.
 
     This does not access the target, since a mount can hang.  See `DirectoryTarget` for ``must_exist``.
     """
     bucket, path = parse_backup_location(location, "the backup location")
+    try:
+        import_module("compression.zstd")
+    except ImportError as error:
+        raise BackupError(
+            "backups need compression.zstd, which this Python was built without: "
+            "use another build, or install libzstd-dev (or libzstd-devel) and rebuild Python"
+        ) from error
     if bucket:
         if find_spec("boto3") is None:
             raise BackupError("backups in S3 need boto3: pip install '.[s3]' in a checkout")
