@@ -64,6 +64,7 @@ class ReactorThread:
         self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
         self._owner_pid = os.getpid()
         self._submitted_calls: deque[Callable[[], object]] = deque()
+        self._pauses: deque[Callable[[], object]] = deque()
         self._has_reactor_stopped = False
         self._run_count = 0
         self._run_count_at_wakeup = -1
@@ -126,7 +127,18 @@ class ReactorThread:
         return True
 
     def _submit_pause(self, pause: Callable[[], object]) -> bool:
-        return self.can_be_waited_for and self.submit(pause)
+        return self.can_be_waited_for and self.submit(partial(self._queue_pause, pause))
+
+    def _queue_pause(self, pause: Callable[[], object]) -> None:
+        self._pauses.append(pause)
+        if len(self._pauses) == 1:
+            self.reactor.callLater(0, self._run_next_pause)
+
+    def _run_next_pause(self) -> None:
+        # One in each turn.  Otherwise each step of a call would wait for the forks of all threads.
+        self._pauses.popleft()()
+        if self._pauses:
+            self.reactor.callLater(0, self._run_next_pause)
 
     def _run_submitted_calls(self) -> None:
         self._run_count += 1
@@ -178,6 +190,8 @@ class ReactorThread:
         self._has_reactor_stopped = True
         self.reactor.waker = None  # closes its pipe
         self._run_submitted_calls()
+        for pause in self._pauses:
+            pause()
         for job in list(self.running_jobs):
             job.finish(Failure(ClientClosedError()))
         self.reactor.run_batched_callbacks()

@@ -17,6 +17,21 @@ def fork_and_check(condition=lambda: True):
         os._exit(not condition())
     assert os.waitpid(child, 0)[1] == 0
 
+def fork_in_threads_during_one_callback(reactor_thread, fork, then=lambda: None):
+    def callback():
+        for one in threads:
+            one.start()
+        while len(reactor_thread._submitted_calls) < FORK_COUNT:
+            time.sleep(0.001)
+        then()
+        are_waiting.set()
+
+    threads, are_waiting = [threading.Thread(target=fork) for _ in range(FORK_COUNT)], threading.Event()
+    reactor_thread.submit(callback)
+    are_waiting.wait()
+    return threads
+
+FORK_COUNT = 8
 forks.PAUSE_SECONDS_MAX = 3600  # A wait that reaches its limit fails the test.
 """
 
@@ -90,6 +105,32 @@ class ForkPauseTests(ServerMixin, SynchronousTestCase):
                 client.put("a", "")
                 client.close()
             assert not forks.pausable_threads
+        """)
+
+    def test_reactor_gets_a_turn_between_the_forks_of_several_threads(self):
+        self.run_program("""
+            def count_turns():
+                turns.append(None)
+                reactor_thread.reactor.callLater(0, count_turns)
+
+            def fork_and_report_turn():
+                fork_and_check(lambda: os.write(writer, b"%d " % len(turns)))
+
+            turns, (reader, writer) = [], os.pipe()
+            reactor_thread = thread.ReactorThread()
+            reactor_thread.submit(count_turns)
+            for one in fork_in_threads_during_one_callback(reactor_thread, fork_and_report_turn):
+                one.join()
+            assert len(set(os.read(reader, 1000).split())) == FORK_COUNT
+        """)
+
+    def test_forks_do_not_wait_for_a_reactor_that_has_stopped_meanwhile(self):
+        self.run_program("""
+            reactor_thread = thread.ReactorThread()
+            stop = reactor_thread.reactor.stop
+            for one in fork_in_threads_during_one_callback(reactor_thread, fork_and_check, then=stop):
+                one.join()
+            reactor_thread.join()
         """)
 
     def test_name_lookup_imports_nothing(self):
