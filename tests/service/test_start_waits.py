@@ -98,6 +98,7 @@ class StartWaitTests(SynchronousTestCase):
         self.assertEqual(200, self.fetch("/livez")[0])
         failing = [name for name in CHECKS_OF_WAITS if self.fetch(f"/readyz/{name}")[0] != 200]
         self.assertEqual(failing_checks, failing)
+        self.assertEqual(503 if health_reason else 200, self.fetch("/health")[0])
         self.assertEqual(health_reason, json.loads(self.fetch("/health")[1])["reason"].partition(":")[0])
 
     def is_serializable_read_served(self):
@@ -155,7 +156,7 @@ class StartWaitTests(SynchronousTestCase):
         self.start_until("quorum", has_joined, root_password_file=password)
         self.assert_probes(["authentication"], "AUTHENTICATION NOT ENABLED")
         self.assertFalse(self.is_serializable_read_served())
-        self.assert_advice("waiting for a quorum")
+        self.assert_advice("has not enabled authentication")
 
     def test_applier(self):
         self.use_applier_that_stays_inactive()
@@ -183,9 +184,10 @@ class StartWaitTests(SynchronousTestCase):
         self.patch(AutoMembership, "_release_if_possible", lambda _: None)
         self.start_until("rivals")
         self.assert_probes(["rivals"], "NOT SERVING")
+        self.assertIn(b"[-]rivals failed: waiting to serve", self.fetch("/readyz")[1])
         self.assertEqual([], self.etcd.client_ports)
         self.assertFalse(self.is_serializable_read_served())
-        self.assert_advice("other data")
+        self.assert_advice("another cluster may have the same seeds")
 
     def test_promotion(self):
         self.use_self_managing_member()
@@ -193,5 +195,5 @@ class StartWaitTests(SynchronousTestCase):
         self.start_until("promotion")
         self.assert_probes([], "")
         self.assertTrue(self.etcd.client_ports)
-        self.assertTrue(self.is_serializable_read_served())
+        self.assertFalse(self.is_serializable_read_served())
         self.assert_advice("waits to be promoted")

@@ -151,12 +151,6 @@ class FailingProbeTests(ProbeCase):
         self.assertEqual(200, self.fetch("/health").status)
         self.assertEqual(200, self.fetch("/livez").status)
 
-    def test_member_that_waits_for_a_rival_is_live_but_neither_ready_nor_healthy(self) -> None:
-        self.patch(self.running.member, "rival_wait_reason", lambda: "waiting to serve")
-        self.assert_failed("/readyz", "[-]rivals failed: waiting to serve")
-        self.assertEqual(503, self.fetch("/health").status)
-        self.assertEqual(200, self.fetch("/livez").status)
-
     def test_readyz_fails_if_the_member_turns_out_to_be_a_learner_while_it_catches_up(self) -> None:
         caught_up: Deferred[None] = Deferred()
         self.patch(self.running.node.reads, "wait_for_read_index", lambda for_learners: caught_up)

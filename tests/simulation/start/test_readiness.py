@@ -50,5 +50,5 @@ class RestartTests(MembershipScenario):
         follower.start()
         self.run_for(59.0)
         self.assertFalse(follower.is_serving)
-        self.assertIn("catching up", self.assembly(follower).member._not_ready_reason())
+        self.assertIn("catching up", self.assembly(follower).member.start_waits.joining_reason())
         self.wait_until(lambda: follower.is_serving, 3.0)
