@@ -29,6 +29,7 @@ from twistedetcd import tap
 from twistedetcd.cli.daemon import exiting, signals
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
+from twistedetcd.server.host_kind import HostKind
 from twistedetcd.tap import MemberProcess, Options, makeService
 from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
 from twistedetcd.util.waiters import OneShotSignal
@@ -230,7 +231,7 @@ class ProcessTests(TapCase):
 
     def test_standalone_member_owns_its_process(self) -> None:
         process, _ = self.process()
-        self.assertTrue(process._etcd_service.owns_process)
+        self.assertIs(HostKind.STANDALONE, process._etcd_service.host_kind)
 
     def test_fatal_member_error_stops_the_reactor_and_exits_with_1(self) -> None:
         for served in (False, True):

@@ -17,6 +17,7 @@ from tests.tiers import extended
 from twistedetcd import Config, EtcdService, aio
 from twistedetcd.client.client import connect
 from twistedetcd.errors import ClientClosedError, StoppedError
+from twistedetcd.server.host_kind import HostKind
 from twistedetcd.testing.ports import free_ports
 from twistedetcd.testing.server import temporary_member
 from twistedetcd.util import checksum
@@ -80,7 +81,7 @@ class BurstTests(ServiceCase):
 
     async def test_single_member_that_owns_its_process_postpones_work(self):
         etcd = self.build()
-        etcd.owns_process = True
+        etcd.host_kind = HostKind.STANDALONE
         etcd.startService()
         await etcd.ready
         etcd.member.read_share.spend(SHARE_SECONDS)

@@ -14,6 +14,7 @@ from twistedetcd.runtime.assembly.member import MemberAssembly
 from twistedetcd.runtime.joining.auto.reopening import LastFailure
 from twistedetcd.runtime.joining.steps import JoinSteps
 from twistedetcd.runtime.lifecycle.resources import Resources
+from twistedetcd.server.host_kind import HostKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logger import Logger
 
@@ -44,11 +45,11 @@ class MemberHost(Protocol):
 
     Attributes:
         reactor: Schedules monotonic timers, from the first `prepare` on.
-        owns_process: False if an application embeds the member.
+        kind: The kind of program that runs the member.
     """
 
     reactor: Any
-    owns_process: bool
+    kind: HostKind
 
     @property
     def config(self) -> Config:

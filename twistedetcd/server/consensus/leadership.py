@@ -1,6 +1,7 @@
 """Logging and metrics for leader elections, with the same log messages as etcd's raft."""
 
 from twistedetcd.raft.types import NO_MEMBER, Role, SoftState
+from twistedetcd.server.host_kind import HostKind
 from twistedetcd.util.log_events import log_event, routine, seconds
 from twistedetcd.util.logger import Logger
 
@@ -14,9 +15,6 @@ class LeaderChangeRecorder:
     """
     Logs and counts the leader changes that this member sees.
 
-    Args:
-        owns_process: False if an application embeds the member.
-
     Attributes:
         leader_change_count: Number of new leaders seen.
         late_heartbeat_count: Number of times this member sent heartbeats a whole interval late.
@@ -24,8 +22,8 @@ class LeaderChangeRecorder:
 
     _log = Logger()
 
-    def __init__(self, local_id: int, owns_process: bool = True) -> None:
-        self._owns_process = owns_process
+    def __init__(self, local_id: int, host_kind: HostKind = HostKind.STANDALONE) -> None:
+        self._host_kind = host_kind
         self._local_id_hex = f"{local_id:x}"
         self._last_leader_id, self._last_raft_role = NO_MEMBER, Role.FOLLOWER
         self.leader_change_count = self.late_heartbeat_count = 0
@@ -51,7 +49,7 @@ class LeaderChangeRecorder:
     def record_late_heartbeat(self, interval: float, exceeded: float) -> None:
         """Count and log a heartbeat that the leader sent late."""
         self.late_heartbeat_count += 1
-        advice = {} if self._owns_process else {"advice": _SHARED_PROCESS_ADVICE}
+        advice = {"advice": _SHARED_PROCESS_ADVICE} if self._host_kind is HostKind.EMBEDDED else {}
         log_event(
             routine(self._log.warn),
             "leader failed to send out heartbeat on time; took too long, "
