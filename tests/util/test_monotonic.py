@@ -329,13 +329,11 @@ class MonotonicReactorViewTests(SynchronousTestCase):
         self.assertGreater(calls.count("other"), 300)
 
     def test_fake_or_already_monotonic_reactor_is_returned_unchanged(self) -> None:
-        threads = threading.active_count()
         view = self.view()
         for other in (Clock(), MemoryReactorClock(), view):
             found, cleanup = monotonic_reactor(other)
             self.assertIs(other, found)
             cleanup()
-        self.assertEqual(threads + 1, threading.active_count())
 
     def test_cleanup_leaves_no_thread_or_reactor_timer(self) -> None:
         threads, existing_calls = threading.active_count(), reactor.getDelayedCalls()

@@ -133,6 +133,22 @@ class ForkPauseTests(ServerMixin, SynchronousTestCase):
             reactor_thread.join()
         """)
 
+    def test_child_has_its_own_clock_thread_and_cannot_stop_that_of_its_parent(self):
+        self.run_program("""
+            from twistedetcd.util.clock_watchdog import ClockWatchdog
+
+            def is_checked():
+                checked = threading.Event()
+                watchdog.add(checked.set)
+                return checked.wait(30)
+
+            watchdog = ClockWatchdog(0.001)
+            remove_first_check = watchdog.add(lambda: None)
+            fork_and_check(is_checked)
+            fork_and_check(lambda: remove_first_check() is None)
+            assert is_checked()
+        """)
+
     def test_name_lookup_imports_nothing(self):
         """Its thread is not paused."""
         self.run_program("""
