@@ -107,7 +107,7 @@ def write_verified(target: Target, name: str, content: IO[bytes], digest: bytes)
 
 def open_target(location: str, must_exist: bool = False) -> Target:
     """
-    Return the target at a location; raise ``MemberError`` if the location is malformed, or a module is missing.
+    Return the target at a location; raise ``MemberError`` if it is malformed, or if a module is missing.
 
     This does not access the target, since a mount can hang.  See `DirectoryTarget` for ``must_exist``.
     """

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -31,6 +31,13 @@ from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
 CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
+_TIMER_SECONDS_MAX = 2**31 // 1000
+"""``poll`` cannot wait for longer."""
+
+
+def raise_timeout(_: object, seconds: float) -> NoReturn:
+    """Raise the error of a wait that has timed out.  The arguments are those of `Deferred.addTimeout`."""
+    raise CallTimeoutError(f"waiting for etcd timed out after {seconds:g} s")
 
 
 class ReactorThread:
@@ -225,14 +232,19 @@ class ReactorJob[ResultT]:
         self._async_function = function
         self._undo_result_callback = undo
 
-    def start(self, notify: Callable[[], object]) -> None:
+    def start(self, notify: Callable[[], object], timeout: float | None = None) -> None:
         """
-        Start the call.  ``notify`` is called in the reactor's thread once `result` is available.
+        Start the call.
+
+        Args:
+            notify: Called in the reactor's thread once `result` is available.
+            timeout: The seconds after which the reactor cancels the call, with `CallTimeoutError`.
 
         Raises:
             EtcdError: The thread is gone, or waiting for it could deadlock.
         """
         self._completion_callback = notify
+        self._timeout = timeout
         if self.thread.has_lost_real_threads:
             raise UnsentError(NEEDS_REAL_THREADS_MESSAGE)
         # The garbage collector runs finalizers in any thread, including those that this call needs.
@@ -249,6 +261,8 @@ class ReactorJob[ResultT]:
     def _start_function_in_reactor(self) -> None:
         self.thread.running_jobs.add(self)
         self._function_deferred = maybeDeferred(self._async_function)
+        if self._timeout and self._timeout < _TIMER_SECONDS_MAX:
+            self._function_deferred.addTimeout(self._timeout, self.thread.reactor, raise_timeout)
         self._function_deferred.addBoth(self.finish)
 
     def finish(self, outcome: ResultT | Failure) -> None:

@@ -9,9 +9,9 @@ from twisted.internet.defer import succeed
 
 from twistedetcd.bridge.green import green_thread_library
 from twistedetcd.bridge.session import ClientSession
-from twistedetcd.bridge.thread import ReactorJob, ReactorThread
+from twistedetcd.bridge.thread import ReactorJob, ReactorThread, raise_timeout
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
-from twistedetcd.errors import CallTimeoutError, EtcdError
+from twistedetcd.errors import EtcdError
 
 _POLL_SECONDS = 0.001
 
@@ -44,11 +44,12 @@ def wait_for_reactor_job[T](job: ReactorJob[T], timeout: float | None = None) ->
     """Block on a call in the reactor's thread, and cancel it if the wait is interrupted or times out."""
     done = _Completion(job.thread)
     try:
-        job.start(done.notify)
+        # The reactor keeps time if the lock follows the wall clock, and the lock if the reactor is blocked.
+        job.start(done.notify, timeout)
         if timeout is not None and timeout <= 0:  # jobs start in order, so this one gets its chance first
             wait_for_reactor_job(ReactorJob(job.thread, partial(succeed, None)))
         if not done.wait(timeout):
-            raise CallTimeoutError(f"waiting for etcd timed out after {timeout:g} s")
+            raise_timeout(None, timeout or 0)
     except BaseException:
         job.cancel()
         if (cleanup := job.make_cleanup_job()) is not None:

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import captured_logs
 from tests.threads import refuse_threads
 from tests.unix_sockets import socket_path
+from tests.wall_clock import suspend_event_timeouts
 from twistedetcd.cli.daemon import start_progress
 from twistedetcd.cli.daemon.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
 
@@ -128,6 +129,7 @@ class NotifyTests(NotifyCase):
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_progress_extends_the_timeout_without_the_reactor_until_the_start_ends(self) -> None:
+        suspend_event_timeouts(self)
         self.patch(start_progress, "FIRST_INTERVAL_SECONDS", 0.001)
         self.patch(start_progress, "CPU_FRACTION_MIN", 0)
         manager = self.manager()
@@ -165,10 +167,11 @@ class WatchdogTests(NotifyCase):
 
     def test_exempt_process_sends_keepalives_without_its_reactor_until_the_watchdog_restarts(self) -> None:
         manager = self.manager()
-        notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="3000000")
+        suspend_event_timeouts(self)
+        notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="100000")
         threads = set(threading.enumerate())
         notifier.exempt_from_watchdog()
-        self.assertEqual("WATCHDOG=1", manager.wait())
+        self.assertEqual(["WATCHDOG=1"] * 2, [manager.wait(), manager.wait()])
         [thread] = set(threading.enumerate()) - threads
         notifier.start_watchdog()
         thread.join(60)

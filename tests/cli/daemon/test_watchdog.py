@@ -1,6 +1,7 @@
-"""The watchdog of a standalone member's reactor, without its thread."""
+"""The watchdog of a standalone member's reactor."""
 
 import socket
+import threading
 from unittest import mock
 
 from twisted.internet.interfaces import ITCPTransport
@@ -9,6 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.threads import refuse_threads
+from tests.wall_clock import suspend_event_timeouts
+from twistedetcd.cli.daemon import watchdog
 from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
 
 
@@ -56,6 +59,18 @@ class WatchdogTests(SynchronousTestCase):
         self.assertEqual([False, False], self.closed_states())
         self.watchdog.check_heartbeat()
         self.assertEqual([True, True], self.closed_states())
+
+    def test_watchdog_closes_connections_after_the_wall_clock_is_set_back(self):
+        suspend_event_timeouts(self)
+        self.patch(watchdog, "HEARTBEAT_CHECK_SECONDS", 0.001)
+        threads = set(threading.enumerate())
+        self.reactor.run()
+        [thread] = set(threading.enumerate()) - threads
+        self.addCleanup(thread.join)
+        self.addCleanup(self.watchdog.stopService)
+        client = self.connections[0].client
+        client.settimeout(60)
+        self.assertEqual(b"", client.recv(1))
 
     def test_short_reactor_stalls_do_not_accumulate(self):
         for _ in range(3):

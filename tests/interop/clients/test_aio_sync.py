@@ -21,6 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 from tests.interop.servers import ENVIRONMENT, wait_until
 from tests.service.support import config_of
 from twistedetcd import EtcdClient, Key, aio, connect, errors, prefix, sync, txn
+from twistedetcd.sync import jobs
 from twistedetcd.testing.server import ServerMixin
 
 
@@ -328,6 +329,21 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         wait_until(lambda: watchers(3), "three watchers")
         streams.clear()
         wait_until(lambda: watchers(0), "no watchers")
+
+    def test_wait_times_out_after_the_wall_clock_is_set_back(self):
+        """On some builds of Python, the timeout of a lock then comes much too late."""
+        lease, watch, wait = self.client.lease(600), self.client.watch("a"), jobs._Completion.wait
+
+        def wait_too_long(done, timeout=None):
+            self.assertTrue(wait(done, 30))
+            return True
+
+        self.patch(jobs._Completion, "wait", wait_too_long)
+        for timed_wait in (lease.wait_ended, watch.next):
+            self.assertRaises(errors.CallTimeoutError, timed_wait, 0.01)
+        self.client.put("a", "1")
+        self.assertEqual(b"1", watch.next().kv.value)
+        self.assertFalse(lease.is_over)
 
 
 class BlockingCoroutineTests(ServerMixin, SynchronousTestCase):

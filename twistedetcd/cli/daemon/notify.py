@@ -8,6 +8,7 @@ systemd regards the service as started, or after STOPPING=1.
 
 import os
 import socket
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from threading import Event, Thread
@@ -67,13 +68,17 @@ class SystemdNotifier:
     def extend_start_timeout(self) -> None:
         """Ask for more time whenever the process has made progress, until `stop_extending_timeout`."""
         if self._socket_path:
-            arguments = self._send_extension, self._end_of_start.wait
+            arguments = self._send_extension, self._sleep_and_check_end_of_start
             try:
                 start_thread(
                     Thread(target=monitor_progress, args=arguments, name="start progress", daemon=True)
                 )
             except ThreadRefusedError as error:
                 self._log.warn("cannot extend systemd's start timeout: {reason}", reason=error.strerror)
+
+    def _sleep_and_check_end_of_start(self, seconds: float) -> bool:
+        time.sleep(seconds)  # `Event.wait` may follow the wall clock; see `twistedetcd.util.clock_watchdog`.
+        return self._end_of_start.is_set()
 
     def _send_extension(self) -> None:
         with suppress(OSError):  # The next one may succeed, and `notify` reports a persistent failure.
@@ -107,7 +112,7 @@ class SystemdNotifier:
         while not end.is_set():
             with suppress(OSError):  # The next one may succeed, and `notify` reports a lasting failure.
                 self._send("WATCHDOG=1")
-            end.wait(self.watchdog_seconds / 4)
+            time.sleep(self.watchdog_seconds / 4)  # `Event.wait` may follow the wall clock.
 
     def stop_watchdog(self) -> None:
         """Stop sending keepalives."""

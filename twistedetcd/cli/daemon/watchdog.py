@@ -8,6 +8,7 @@ resumes if the disk does.
 """
 
 import socket
+import time
 from contextlib import suppress
 from threading import Event, Thread
 from typing import Any
@@ -67,7 +68,10 @@ class ReactorWatchdog(Service):
         self._heartbeat_timer.start_aligned(HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat)
 
     def _monitor_heartbeat_until_stopped(self, stopped: Event) -> None:
-        while not stopped.wait(HEARTBEAT_CHECK_SECONDS):
+        while True:
+            time.sleep(HEARTBEAT_CHECK_SECONDS)  # `Event.wait` may follow the wall clock.
+            if stopped.is_set():
+                return
             self.check_heartbeat()
 
     def check_heartbeat(self) -> None:
