@@ -47,6 +47,9 @@ class MinimumVersionTests(ClusterCase):
         run(*pip, "install", "--quiet", "--no-compile", "--only-binary=:all:", *minimum_versions())
         return [python, "-I", "-c", MAIN]
 
+    def test_application_may_pin_twisted_as_evennia_6_does(self):
+        self.assertIn("twisted[tls] == 24.11", minimum_versions())
+
     @if_long
     def test_cluster_works_on_the_minimum_library_versions(self):
         """Members with peer TLS replicate, restart, serve JSON and metrics, and export spans."""
