@@ -4,7 +4,8 @@ One run of a self-managing cluster, in four phases.
 1. The members form a cluster while they crash and are partitioned.
 2. The usual workload runs, and members also lose their data or get it late, but never a quorum.  The cluster
    must return to full strength, and its history must pass every check.
-3. An address is reused, or an operator restores or recovers members; see `disasters`.
+3. An address is reused, or an operator restores or recovers members; see `disasters`.  No member may
+   acknowledge a write that is then lost, unless it has served clients; see `discarded_writes`.
 4. Any member loses its data, all seeds at once included.  Nothing need recover, but the members of one
    cluster must not diverge, and no cluster may form while a seed has data or another cluster could work.
 """
@@ -15,6 +16,7 @@ from itertools import count
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.testing.checks import Violation
 from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_SECONDS, Disasters
+from twistedetcd.testing.simulation.auto.discarded_writes import DiscardedWriteCheck
 from twistedetcd.testing.simulation.auto.flag_warnings import FlagWarningMonitor
 from twistedetcd.testing.simulation.auto.forks import take_backup
 from twistedetcd.testing.simulation.auto.key_files import OLD_KEY_FILE
@@ -114,7 +116,12 @@ class AutoSimulation(Simulation):
         def write(machine: AutoMachine) -> None:
             writer.ask(machine, PutRequest(key=b"disaster", value=b"%d" % next(values)))
 
+        self.applications.may_call = True
+        discarded_writes = DiscardedWriteCheck(self.cluster, self.applications)
         Disasters(self.cluster, self._first_backup, write).run_one()
+        if not self.world.problems:
+            for violation in discarded_writes.find_violations():
+                self.world.problem("", str(violation))
 
     def _lose_anything(self, seconds: float) -> None:
         cluster, random, losses = self.cluster, self._random, self._losses
@@ -163,6 +170,8 @@ class RestoringSimulation(AutoSimulation):
         )
 
     def _run_last_phases(self, seconds: float) -> None:
+        # The checks of a restore know only the writes that they make themselves.
+        self.applications.may_call, self.applications.may_write = True, False
         with self._ledger.suspended():
             TotalLosses(self._site).run(self._disaster)
 
