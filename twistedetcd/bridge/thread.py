@@ -31,12 +31,14 @@ from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
 CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
+_TIMER_DELAY_SECONDS = 0.1
+"""Lets a caller's own timeout come first, because a reactor spins for the last millisecond before a timer."""
 _TIMER_SECONDS_MAX = 2**31 // 1000
 """``poll`` cannot wait for longer."""
 
 
-def raise_timeout(_: object, seconds: float) -> NoReturn:
-    """Raise the error of a wait that has timed out.  The arguments are those of `Deferred.addTimeout`."""
+def raise_timeout(seconds: float) -> NoReturn:
+    """Raise the error of a wait that has timed out."""
     raise CallTimeoutError(f"waiting for etcd timed out after {seconds:g} s")
 
 
@@ -238,7 +240,7 @@ class ReactorJob[ResultT]:
 
         Args:
             notify: Called in the reactor's thread once `result` is available.
-            timeout: The seconds after which the reactor cancels the call, with `CallTimeoutError`.
+            timeout: Soon after these seconds, the reactor cancels the call with `CallTimeoutError`.
 
         Raises:
             EtcdError: The thread is gone, or waiting for it could deadlock.
@@ -261,8 +263,11 @@ class ReactorJob[ResultT]:
     def _start_function_in_reactor(self) -> None:
         self.thread.running_jobs.add(self)
         self._function_deferred = maybeDeferred(self._async_function)
-        if self._timeout and self._timeout < _TIMER_SECONDS_MAX:
-            self._function_deferred.addTimeout(self._timeout, self.thread.reactor, raise_timeout)
+        if (timeout := self._timeout) and 0 < timeout < _TIMER_SECONDS_MAX:
+            seconds = timeout + _TIMER_DELAY_SECONDS
+            self._function_deferred.addTimeout(
+                seconds, self.thread.reactor, lambda *_: raise_timeout(timeout)
+            )
         self._function_deferred.addBoth(self.finish)
 
     def finish(self, outcome: ResultT | Failure) -> None:

@@ -49,7 +49,7 @@ def wait_for_reactor_job[T](job: ReactorJob[T], timeout: float | None = None) ->
         if timeout is not None and timeout <= 0:  # jobs start in order, so this one gets its chance first
             wait_for_reactor_job(ReactorJob(job.thread, partial(succeed, None)))
         if not done.wait(timeout):
-            raise_timeout(None, timeout or 0)
+            raise_timeout(timeout or 0)
     except BaseException:
         job.cancel()
         if (cleanup := job.make_cleanup_job()) is not None:

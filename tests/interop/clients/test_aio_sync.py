@@ -345,6 +345,14 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         self.assertEqual(b"1", watch.next().kv.value)
         self.assertFalse(lease.is_over)
 
+    def test_timeout_may_be_negative_or_longer_than_poll_can_wait(self):
+        watch = self.client.watch("a")
+        self.assertRaises(errors.CallTimeoutError, watch.next, -1)
+        writer = threading.Timer(0.05, self.client.put, ("a", "1"))
+        writer.start()
+        self.addCleanup(writer.join)
+        self.assertEqual(b"1", watch.next(timeout=365 * 86400).kv.value)
+
 
 class BlockingCoroutineTests(ServerMixin, SynchronousTestCase):
     """The code of a coroutine function would run only after the lock or transaction has ended."""
