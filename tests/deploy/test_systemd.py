@@ -4,6 +4,7 @@ import shlex
 from typing import ClassVar
 
 from tests.deploy.hosts import HOSTS, OPERATOR, HostsCase, address, commands_of
+from tests.deploy.leases import assert_lease_runs_down
 from tests.deploy.sandbox import CommandError, eventually
 
 CHANGE_VALUES = """
@@ -58,6 +59,14 @@ class RunningClusterTests(HostsCase):
             self.on(host, install.replace("m1", host))
             self.assertEqual(expiry, self.on(OPERATOR, check_host))
         self.assert_healthy()
+
+    def test_lease_runs_down_through_a_rolling_restart(self) -> None:
+        def restart() -> None:
+            for host in HOSTS:
+                self.on(host, "systemctl restart etcd")
+                self.assert_healthy()
+
+        assert_lease_runs_down(self, lambda *words: self.ctl(" ".join(words)), restart)
 
     def test_lost_member_rejoins_under_a_new_id(self) -> None:
         before = self.voters()
