@@ -17,6 +17,7 @@ from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.dense.overlaps import JobPair, format_overlaps
 from twistedetcd.testing.simulation.dense.scenario import DenseSimulation
 from twistedetcd.testing.simulation.drills.scenario import run_drills
+from twistedetcd.testing.simulation.hand_overs.scenario import HandOverSimulation
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
 from twistedetcd.testing.simulation.year.scenario import DAYS_PER_YEAR, YearSimulation
@@ -95,6 +96,12 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="run all storage jobs at once, on slow stores near their quota, with an in-process application; "
         "also print how often the jobs overlapped",
+    )
+    options.add_argument(
+        "--hand-overs",
+        action="store_true",
+        help="change the leader about once a second while clients renew long leases late, and verify each "
+        "leader's deadlines; this picks at most two kinds from --nemesis",
     )
     options.add_argument(
         "--lines",
@@ -182,6 +189,8 @@ def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) 
         return run_drills(seed, options.seconds, options.members, transcript=transcript)
     if options.dense:
         return DenseSimulation(seed, options.members, options.nemesis, transcript).run(options.seconds)
+    if options.hand_overs:
+        return HandOverSimulation(seed, options.members, options.nemesis, transcript).run(options.seconds)
     if options.auto:
         scenario = run_with_total_losses if options.backups else run_in_auto_mode
     else:
@@ -214,6 +223,7 @@ def run_all(options: argparse.Namespace) -> int:
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
                 replay_options += " --backups" * options.backups + " --auto" * options.auto
                 replay_options += " --drills" * options.drills + " --dense" * options.dense
+                replay_options += " --hand-overs" * options.hand_overs
                 replay_options += f" --year {options.year}" if options.year else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
@@ -237,6 +247,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser().error("--drills needs at least three members, and excludes --year, --auto and --backups")
     if options.dense and (options.year or options.auto or options.backups or options.drills):
         parser().error("--dense excludes --year, --auto, --backups and --drills")
+    if options.hand_overs and any(
+        (options.year, options.auto, options.backups, options.drills, options.dense)
+    ):
+        parser().error("--hand-overs excludes --year, --auto, --backups, --drills and --dense")
     if options.seeds is not None:
         return run_all(options)
     outcome = _run_seed(options, options.seed, transcript=True)
