@@ -147,6 +147,7 @@ class LibraryTests(ServiceCase):
 
             data, backups, url = *sys.argv[1:], "http://127.0.0.1:0"
             options = dict(data_dir=data, listen_client_urls=url, advertise_client_urls=url)
+            options["peer_transport"] = "none"
             with sync.serve(**options):
                 pass
             assert run(["defrag", f"--data-dir={data}"]) == 0
