@@ -227,3 +227,19 @@ class CrashDuringStopTests(RestoreScenario):
         stopping.send(None)
         stopping.close()  # as the garbage collector does
         self.assertTrue(assembly.backups.running)
+
+
+class StoppingMachineTests(ClusterScenario):
+    members = 3
+
+    def test_power_cut_during_a_stop_is_no_unexpected_exit(self) -> None:
+        for machine in self.cluster.machines:
+            machine.sync_in_thread = False
+            machine.kill()
+        self.wait_until_serving()
+        self.world.clock.advance(3.0)  # The stores commit, so the next write is the WAL's, in the transfer.
+        leader = self.cluster.leader()
+        leader.cut_power_after(0)
+        leader.stop()
+        self.assertTrue(self.cluster.wait_until(lambda: leader.start_count == 3, 10.0))
+        self.assertEqual([], self.world.problems)
