@@ -65,6 +65,16 @@ class HeldCallTests(SynchronousTestCase):
         self.channel.attach(self.methods)
         self.assertEqual([b"first", b"watch", b"second", b"last"], self.served)
 
+    def test_error_of_a_handler_fails_only_its_own_call(self):
+        self.methods[RANGE.encode()] = Method(unary=lambda call, request: 1 / 0)
+        self.methods[WATCH_PATH.encode()] = Method(stream=lambda call: 1 / 0)
+        failing = [self.channel.call(RANGE, RangeRequest()), self.channel.open(WATCH_PATH, print).ended]
+        self.put(b"later")
+        self.channel.attach(self.methods)
+        for call in failing:
+            self.failureResultOf(call, ZeroDivisionError)
+        self.assertEqual([b"later"], self.served)
+
     def test_loop_of_calls_that_succeed_at_once_lets_the_reactor_run(self):
         def read(_=None):
             self.channel.call(RANGE, RangeRequest(key=b"k", serializable=True)).addCallback(read)

@@ -1,5 +1,6 @@
 """Bugs to plant in what a starting, self-managing member does with the calls of its application."""
 
+from functools import partial
 from math import inf
 from unittest.mock import patch
 
@@ -8,45 +9,40 @@ from twistedetcd.api.held_calls import HeldCalls
 from twistedetcd.runtime.lifecycle.member_run import MemberRun
 from twistedetcd.testing.checks import Rule
 from twistedetcd.testing.simulation.auto.scenario import AutoSimulation
-from twistedetcd.testing.simulation.in_process import NEVER_ENDED
+from twistedetcd.testing.simulation.in_process import NEVER_ENDED, WATCH_REFUSED
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS
 
 MEMBERS = 3
 SECONDS = 10.0
 
 
-def _plant(on_rivals):
-    """Connect the clients as soon as the member is open, and call a function when it waits for rivals."""
+def _plant(actions_by_step):
+    """Call a function with the run whenever it announces one of these steps."""
     announce = MemberRun._announce
 
-    def announce_and_connect(run, awaited):
+    def announce_and_act(run, awaited):
         announce(run, awaited)
-        if awaited == "quorum":
-            run.clients.attach(run.opened)
-        elif awaited == "rivals":
-            on_rivals(run)
+        if awaited in actions_by_step:
+            actions_by_step[awaited](run)
 
-    return patch.object(MemberRun, "_announce", announce_and_connect)
+    return patch.object(MemberRun, "_announce", announce_and_act)
 
 
-def hold_calls_without_a_deadline():
-    """Take the member from the channels, although they have calls in flight, and hold the later calls."""
-
-    def hold_calls(run):
-        for channel in run.clients._channels():
-            channel.member = None
-            channel.hold(HeldCalls(run._host.reactor, inf, lambda: None))
-
-    return _plant(hold_calls)
+def _connect_clients(run):
+    run.clients.attach(run.opened)
 
 
-def write_to_the_old_store_of_a_rival():
-    return _plant(lambda run: None)
+def _hold_calls(run):
+    """Take the member from the channels, although they have calls in flight, and set no deadline."""
+    for channel in run.clients._channels():
+        channel.member = None
+        channel.hold(HeldCalls(run._host.reactor, inf, lambda: None))
 
 
 START_BUGS = {
-    "hold-calls": (hold_calls_without_a_deadline, NEVER_ENDED),
-    "write-to-old-store": (write_to_the_old_store_of_a_rival, Rule.DURABLE.name),
+    "hold-calls": (partial(_plant, {"quorum": _connect_clients, "rivals": _hold_calls}), NEVER_ENDED),
+    "write-to-old-store": (partial(_plant, {"rivals": _connect_clients}), Rule.DURABLE.name),
+    "refused-watch": (partial(_plant, {"quorum": _connect_clients}), WATCH_REFUSED),
 }
 """Each bug, and a text of the problem that it must cause."""
 

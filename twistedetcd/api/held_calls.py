@@ -7,12 +7,14 @@ watch would then miss the puts that the program made after it.
 
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from google.protobuf.message import Message
 from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
 
-from twistedetcd.errors import NeverProposedError
-from twistedetcd.protocols.grpc.calls import Method, ServerCall
+from twistedetcd.errors import Code, NeverProposedError
+from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.util.timer import Timer
 
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
@@ -22,9 +24,19 @@ type Methods = Mapping[bytes, Method]
 type Begin = Callable[[Method], None]
 
 
+class HeldCall(Protocol):
+    """A unary call, or the member's side of a stream."""
+
+    def fail(self, code: Code, message: str) -> None:
+        """End the call with a status."""
+
+    def abort(self, failure: Failure) -> None:
+        """End the call with any exception."""
+
+
 def is_local_call(path: str, request: Message | None) -> bool:
     """
-    Return whether a call is a serializable read, or concerns the member and not its keys, leases or users.
+    Return whether a call is a serializable read, or belongs to a service for operators, as Status does.
 
     Such a call need not keep its place among the others, and can show why a start waits.
     """
@@ -48,23 +60,23 @@ class HeldCalls:
         self._clock = clock
         self._timeout_seconds = timeout_seconds
         self._get_local_methods = get_local_methods
-        self._calls: OrderedDict[ServerCall, tuple[str, Begin, Timer]] = OrderedDict()
+        self._calls: OrderedDict[HeldCall, tuple[str, Begin, Timer]] = OrderedDict()
 
-    def add(self, call: ServerCall, path: str, request: Message | None, begin: Begin) -> None:
+    def add(self, call: HeldCall, path: str, request: Message | None, begin: Begin) -> None:
         """Pass a call's method to ``begin``: now if the member can serve the call, or else in `release`."""
         if is_local_call(path, request) and (methods := self._get_local_methods()) is not None:
-            begin(methods[path.encode()])
+            _begin_call(call, begin, methods[path.encode()])
             return
         timer = Timer(self._clock)
         self._calls[call] = path, begin, timer
         if path != WATCH_PATH:
             timer.start(self._timeout_seconds, self._time_out, call)
 
-    def _time_out(self, call: ServerCall) -> None:
+    def _time_out(self, call: HeldCall) -> None:
         self.discard(call)
         call.fail(NeverProposedError.code, NeverProposedError.message)
 
-    def discard(self, call: ServerCall) -> None:
+    def discard(self, call: HeldCall) -> None:
         """Forget a call that has ended, if it is held."""
         if call in self._calls:
             _, _, timer = self._calls.pop(call)
@@ -73,6 +85,13 @@ class HeldCalls:
     def release(self, methods: Methods) -> None:
         """Begin the calls in order.  A call that a callback adds meanwhile follows them."""
         while self._calls:
-            _, (path, begin, timer) = self._calls.popitem(last=False)
+            call, (path, begin, timer) = self._calls.popitem(last=False)
             timer.stop()
-            begin(methods[path.encode()])
+            _begin_call(call, begin, methods[path.encode()])
+
+
+def _begin_call(call: HeldCall, begin: Begin, method: Method) -> None:
+    try:
+        begin(method)
+    except Exception:  # An interceptor's error is for the caller, and must not fail the start.
+        call.abort(Failure())

@@ -43,3 +43,6 @@ class OldSeedsBesideRestoredSeedTests(AutoScenario):
 
     def test_write_to_the_old_store_is_detected(self):
         self.assert_detected("write-to-old-store")
+
+    def test_watch_that_reaches_a_member_without_a_leader_is_detected(self):
+        self.assert_detected("refused-watch")

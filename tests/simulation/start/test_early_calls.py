@@ -1,5 +1,8 @@
 """The in-process calls that an application makes between ``startService`` and ``ready``."""
 
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+
 from tests.simulation.members import MembershipScenario
 from twistedetcd.errors import CallTimeoutError, StoppedError
 from twistedetcd.pb.v3lock_pb2 import LockRequest
@@ -66,8 +69,14 @@ class EarlyCallTests(MembershipScenario):
         self.run_for(1)
         self.assertTrue(self.successResultOf(locked).key.startswith(b"lock/"))
 
-    def test_stop_ends_a_waiting_call(self):
-        put = self.start_without_quorum().put(b"k", b"early")
+    def test_stop_fails_a_waiting_call_although_a_child_service_waits_for_it(self):
+        put, child = self.start_without_quorum().put(b"k", b"early"), Service()
+        ended = Deferred()
+        put.addErrback(lambda failure: ended.callback(failure.type))
+        child.stopService = lambda: ended
+        child.setServiceParent(self.machine.process.service)
+        outcomes = []
+        ended.addCallback(outcomes.append)
         self.machine.stop()
-        self.wait_until(lambda: self.machine.process is None)
-        self.failureResultOf(put, StoppedError)
+        self.run_for(0.01)
+        self.assertEqual([StoppedError], outcomes)

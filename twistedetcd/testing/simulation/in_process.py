@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.api.held_calls import WATCH_PATH
 from twistedetcd.client.client import RANGE_PATH
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import EtcdError, NoLeaderError
 from twistedetcd.pb.rpc_pb2 import (
     PutRequest,
     PutResponse,
@@ -44,6 +44,7 @@ PAUSE_SECONDS_MAX = 1.5
 """An application that calls more often would make a seed slower, but meet no other state."""
 REQUEST_TIMEOUTS_MAX = 3
 """A call may wait one timeout for the start and one in the member.  The third allows for coarse timers."""
+WATCH_REFUSED = "a starting member refused a watch"
 NEVER_ENDED = "an in-process call never ended"
 
 
@@ -184,8 +185,13 @@ class Application(Service):
         request = WatchCreateRequest(key=KEY)
         self._watch = Watch(self._name, request, self._world.clock.seconds(), self._watch_responses)
         stream = self._process.client.channel.open(WATCH_PATH, self._on_watch_response)
-        stream.ended.addErrback(lambda failure: failure.trap(EtcdError))
+        stream.ended.addErrback(self._on_watch_failure)
         stream.send(WatchRequest(create_request=request), lasts=True)
+
+    def _on_watch_failure(self, failure: Failure) -> None:
+        failure.trap(EtcdError)
+        if failure.check(NoLeaderError) and not self._process.has_served:
+            self._world.problem(self._name, f"{WATCH_REFUSED}, so it would miss the puts that wait meanwhile")
 
     def _on_watch_response(self, response: WatchResponse) -> None:
         if not self._process.has_exited:

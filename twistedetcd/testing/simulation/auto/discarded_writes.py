@@ -26,14 +26,12 @@ class DiscardedWriteCheck:
     def __init__(self, cluster: AutoCluster, applications: Applications) -> None:
         self._cluster = cluster
         self._puts: list[_AcknowledgedPut] = []
-        self._ready_processes = {machine.process for machine in cluster.machines if machine.is_serving}
-        cluster.world.on_ready.append(self._ready_processes.add)
         applications.on_put_acknowledged.append(self._record)
 
     def _record(self, process: MemberProcess, put: Operation) -> None:
         assert isinstance(process.machine, AutoMachine), "the cluster manages itself"
         history = self._cluster.history_of(process.machine)
-        self._puts.append(_AcknowledgedPut(put, history, process in self._ready_processes))
+        self._puts.append(_AcknowledgedPut(put, history, process.has_served))
 
     def find_violations(self) -> list[Violation]:
         """Return the puts that are lost.  All members must have the same history again."""
