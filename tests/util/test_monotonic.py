@@ -24,8 +24,10 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from tests.wall_clock import suspend_event_timeouts
 from twistedetcd.util import monotonic
 from twistedetcd.util.call_heap import STALE_HEAP_ENTRIES_MAX
+from twistedetcd.util.descriptors import open_descriptor_count
 from twistedetcd.util.monotonic import (
     TIMER_OVERDUE_SECONDS,
     WATCHDOG_INTERVAL_SECONDS,
@@ -329,15 +331,26 @@ class MonotonicReactorViewTests(SynchronousTestCase):
         self.assertGreater(calls.count("other"), 300)
 
     def test_fake_or_already_monotonic_reactor_is_returned_unchanged(self) -> None:
+        threads = threading.active_count()
         view = self.view()
         for other in (Clock(), MemoryReactorClock(), view):
             found, cleanup = monotonic_reactor(other)
             self.assertIs(other, found)
             cleanup()
+        self.assertEqual(threads + 1, threading.active_count())
 
-    def test_cleanup_leaves_no_thread_or_reactor_timer(self) -> None:
+    def test_missed_timers_are_looked_for_on_a_python_whose_locks_follow_the_wall_clock(self) -> None:
+        suspend_event_timeouts(self)
+        checked = threading.Event()
+        self.patch(MonotonicTimers, "wake_if_overdue", lambda timers: checked.set())
+        self.view()
+        self.assertTrue(checked.wait(60))
+
+    def test_cleanup_leaves_no_thread_descriptor_or_reactor_timer(self) -> None:
         threads, existing_calls = threading.active_count(), reactor.getDelayedCalls()
+        descriptors = open_descriptor_count()
         view, cleanup = monotonic_reactor(reactor)
         view.callLater(100, int).cancel()
         cleanup()
         self.assertEqual((threads, existing_calls), (threading.active_count(), reactor.getDelayedCalls()))
+        self.assertEqual(descriptors, open_descriptor_count())

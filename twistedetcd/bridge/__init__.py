@@ -4,7 +4,7 @@ What `twistedetcd.aio` and `twistedetcd.sync` share: the Twisted client, running
 - ``thread``: a private reactor, and the jobs that other threads give it.
 - ``session``: a client on such a reactor, and its replacement after a fork.
 - ``member``: an embedded member on such a reactor.
-- ``reactors``: the reactor classes, for real threads and for gevent and eventlet, which ``green`` detects.
+- ``reactors``: the reactor classes, for real threads and for gevent and eventlet.
 - ``logs``: log events for Python's ``logging``.
 - ``methods``: the one list of client methods that both forward unchanged.
 - ``handles``: the parts of watches, mirrors, leases and locks that do not depend on how the caller waits.

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 from zope.interface.ro import C3  # type: ignore[attr-defined]
 
-from twistedetcd.bridge.green import green_thread_library
+from twistedetcd.util.green import green_thread_library
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.twisted_private import skip_io_thread_registration
 

@@ -14,7 +14,6 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from twistedetcd.bridge.forks import pausable_threads
-from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.logs import forward_logs_to_logging, is_background_thread
 from twistedetcd.client.waiting import current_thread_id, refuse_pickling
 from twistedetcd.errors import (
@@ -25,6 +24,7 @@ from twistedetcd.errors import (
     UnansweredError,
     UnsentError,
 )
+from twistedetcd.util.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.util.logger import Logger
 from twistedetcd.util.thread_refusal import ThreadRefusedError, start_thread
 

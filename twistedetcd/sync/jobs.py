@@ -7,11 +7,11 @@ from functools import partial
 
 from twisted.internet.defer import succeed
 
-from twistedetcd.bridge.green import green_thread_library
 from twistedetcd.bridge.session import ClientSession
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread, raise_timeout
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
 from twistedetcd.errors import EtcdError
+from twistedetcd.util.green import green_thread_library
 
 _POLL_SECONDS = 0.001
 

@@ -133,20 +133,15 @@ class ForkPauseTests(ServerMixin, SynchronousTestCase):
             reactor_thread.join()
         """)
 
-    def test_child_has_its_own_clock_thread_and_cannot_stop_that_of_its_parent(self):
+    def test_child_cannot_stop_the_clock_thread_of_its_parent(self):
         self.run_program("""
-            from twistedetcd.util.clock_watchdog import ClockWatchdog
+            from twistedetcd.util.stop_flag import StopFlag
 
-            def is_checked():
-                checked = threading.Event()
-                watchdog.add(checked.set)
-                return checked.wait(30)
-
-            watchdog = ClockWatchdog(0.001)
-            remove_first_check = watchdog.add(lambda: None)
-            fork_and_check(is_checked)
-            fork_and_check(lambda: remove_first_check() is None)
-            assert is_checked()
+            flag = StopFlag()
+            fork_and_check(lambda: flag.set() is None)
+            assert not flag.wait(0.001)
+            flag.set()
+            assert flag.wait(30)
         """)
 
     def test_name_lookup_imports_nothing(self):

@@ -80,6 +80,17 @@ FORK_DURING_CALLS = dedent("""
         caller.join(20)  # after 30 s, an overdue timer would wake a stuck reactor
         assert not caller.is_alive()
 """)
+WAIT_FOR_CLOCK_THREAD = dedent("""
+    import threading
+    from twisted.internet import reactor
+    from twistedetcd.util.monotonic import MonotonicTimers, monotonic_reactor
+
+    checked = threading.Event()
+    MonotonicTimers.wake_if_overdue = lambda timers: checked.set()
+    _, stop = monotonic_reactor(reactor)
+    assert checked.wait(30)
+    stop()
+""")
 
 
 class PatchedProcessTests(ServerMixin, SynchronousTestCase):
@@ -91,6 +102,11 @@ class PatchedProcessTests(ServerMixin, SynchronousTestCase):
 
     def test_client_works_and_forks_if_eventlet_patches_first(self):
         self.check(EVENTLET, IMPORT, CONNECT)
+
+    def test_clock_thread_runs_if_gevent_patches_only_threads_or_only_sockets(self):
+        for unpatched in ("socket", "thread"):
+            patch = f"import gevent.monkey; gevent.monkey.patch_all({unpatched}=False)\n"
+            run_python(self, patch + WAIT_FOR_CLOCK_THREAD)
 
     def test_eventlet_greenlets_may_call_at_the_same_time(self):
         run_python(self, EVENTLET + IMPORT + CONNECT + CALL_AT_ONCE, self.etcd_server.url)

@@ -77,7 +77,7 @@ class SystemdNotifier:
                 self._log.warn("cannot extend systemd's start timeout: {reason}", reason=error.strerror)
 
     def _sleep_and_check_end_of_start(self, seconds: float) -> bool:
-        time.sleep(seconds)  # `Event.wait` may follow the wall clock; see `twistedetcd.util.clock_watchdog`.
+        time.sleep(seconds)  # `Event.wait` may follow the wall clock; see `twistedetcd.util.stop_flag`.
         return self._end_of_start.is_set()
 
     def _send_extension(self) -> None:
