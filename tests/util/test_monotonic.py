@@ -25,9 +25,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from tests.wall_clock import suspend_event_timeouts
+from twistedetcd.files.descriptors import open_descriptor_count
 from twistedetcd.util import monotonic
 from twistedetcd.util.call_heap import STALE_HEAP_ENTRIES_MAX
-from twistedetcd.util.descriptors import open_descriptor_count
 from twistedetcd.util.monotonic import (
     TIMER_OVERDUE_SECONDS,
     WATCHDOG_INTERVAL_SECONDS,
