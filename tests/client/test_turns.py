@@ -10,14 +10,18 @@ SECONDS_EACH = 1.0
 
 
 class PatienceTests(SynchronousTestCase):
-    def test_patience_covers_an_attempt_or_the_backoff_up_to_a_second(self):
-        for read_seconds, backoff_seconds, expected_seconds in [
-            (0.0, 0.005, 0.025),
-            (0.1, 0.005, 0.225),
-            (0.001, 0.32, 0.32),
-            (5.0, 0.005, 1.0),
+    def test_patience_covers_an_attempt_or_the_backoff_for_each_call_up_to_a_limit_that_doubles(self):
+        for calls_ahead, read_seconds, backoff_seconds, expected_seconds in [
+            (1, 0.0, 0.005, 0.025),
+            (2, 0.1, 0.005, 0.45),
+            (1, 0.001, 0.32, 0.32),
+            (1, 5.0, 0.005, 1.0),
+            (300, 0.03, 0.005, 1.0),
+            (300, 0.03, 0.01, 2.0),
         ]:
-            self.assertAlmostEqual(expected_seconds, patience_seconds(read_seconds, backoff_seconds))
+            self.assertAlmostEqual(
+                expected_seconds, patience_seconds(calls_ahead, read_seconds, backoff_seconds)
+            )
 
 
 class QueueTests(SynchronousTestCase):
@@ -33,7 +37,7 @@ class QueueTests(SynchronousTestCase):
         self.assertEqual(({}, []), (self.queues, self.clock.getDelayedCalls()))
 
     def new_turn(self, seconds_each=SECONDS_EACH):
-        self.turns.append(Turn(self.clock, self.queues, b"k", seconds_each))
+        self.turns.append(Turn(self.clock, self.queues, b"k", lambda calls_ahead: calls_ahead * seconds_each))
         return self.turns[-1]
 
     def join(self, name, seconds_each=SECONDS_EACH):
