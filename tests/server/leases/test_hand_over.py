@@ -143,12 +143,12 @@ class DeadlineTests(HandOverCase):
 
 
 class StopTests(HandOverCase):
-    def test_stop_waits_for_as_long_as_the_successor_responds(self):
+    def test_stop_waits_until_the_successor_has_all_deadlines(self):
         self.step_down(count=LEASES_PER_RPC + 1)
         self.succeed()
         stopped = self.stop()
         for _ in range(2):
-            self.clock.advance(WAIT_SECONDS - 0.1)
+            self.clock.advance(0.1)
             self.assertNoResult(stopped)
             self.deliver()
         self.clock.advance(0.1)
