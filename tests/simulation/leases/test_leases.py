@@ -156,6 +156,20 @@ class CheckpointTests(LeaseScenario):
         self.patch(disk, "LEASE_CHECKPOINT_SECONDS", 1.0)
         super().setUp()
 
+    def test_checkpoint_of_a_revoked_lease_does_not_shorten_the_next_lease_with_its_id(self) -> None:
+        self.grant(7, 5)
+        self.run_for(1.0)
+        responses = self.world.network.hold(is_message(MessageType.APP_RESP))
+        self.send_request(LeaseRevokeRequest(ID=7), self.leader)
+        self.run_for(0.01)
+        self.send_request(LeaseGrantRequest(ID=7, TTL=60), self.leader)
+        self.run_for(1.6)
+        responses.end()
+        self.run_for(0.3)
+        self.leader.crash()
+        self.wait_until_serving()
+        self.assertGreater(self.remaining_ttl(7), 50)
+
     def test_checkpointed_ttl_survives_leader_changes_and_restarts(self) -> None:
         """A renewal restores the full TTL."""
         self.grant(7, 60)
