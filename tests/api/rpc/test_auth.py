@@ -239,10 +239,24 @@ class PermissionTests(LoginCase):
         """Change users or roles as root."""
         self.call(AUTH + name, request, METHODS[AUTH + name].response, self.root)
 
-    def grant(self, kind: Any, key: bytes) -> None:
-        """Grant the user a permission on a key."""
-        permission = Permission(permType=kind, key=key)
+    def grant(self, kind: Any, key: bytes, end: bytes = b"") -> None:
+        """Grant the user a permission on a key or range."""
+        permission = Permission(permType=kind, key=key, range_end=end)
         self.change("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="r", perm=permission))
+
+    def test_last_grant_for_a_range_decides_although_another_permission_has_its_start_key(self) -> None:
+        read, write = (RANGE, pb.RangeRequest(key=b"ab")), (PUT, pb.PutRequest(key=b"ab"))
+        for kind, allowed, denied in (
+            (Permission.READWRITE, [read, write], []),
+            (Permission.READ, [read], [write]),
+            (Permission.WRITE, [write], [read]),
+            (Permission.READWRITE, [read, write], []),
+        ):
+            self.grant(kind, b"a", b"b")
+            for path, request in [*allowed, (PUT, pb.PutRequest(key=b"a"))]:
+                self.call(path, request, METHODS[path].response, self.user)
+            for path, request in denied:
+                self.assertEqual(Code.PERMISSION_DENIED, self.refused(path, request, self.user)[0])
 
     def test_txn_needs_permission_for_every_branch_compare_and_nested_txn(self) -> None:
         read, write = pb.RangeRequest(key=b"b"), pb.PutRequest(key=b"b")
