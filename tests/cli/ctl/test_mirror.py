@@ -27,7 +27,7 @@ from twistedetcd.errors import (
     UnsentTimeoutError,
 )
 from twistedetcd.interfaces import IChannel
-from twistedetcd.pb.rpc_pb2 import StatusResponse, TxnResponse, WatchResponse
+from twistedetcd.pb.rpc_pb2 import RequestOp, StatusResponse, TxnResponse, WatchResponse
 
 UNSENT = UnsentTimeoutError("connection refused")
 UNANSWERED = UnansweredError("connection lost")
@@ -51,6 +51,16 @@ class MirrorTests(CtlCase):
         result = self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=copy/ --max-txn-ops=2")
         self.assertEqual((STILL_RUNNING, "7\n"), result[:2])
         self.assertEqual("0\n2\n3\n4\nv\n", self.run_ok("get copy/ --prefix --print-value-only"))
+
+    def test_revision_that_changes_a_key_twice_is_mirrored_with_the_last_change(self) -> None:
+        self.run_ok("put a/1 old")
+        self.run_ok("put a/2 old")
+        delete_all = RequestOp(request_delete_range={"key": b"a/", "range_end": b"\0"})
+        changes = [put("a/0", "new"), delete_all, put("a/1", "new")]
+        self.call_later(1.0, EtcdClient(self.process.channel, self.running.clock).txn, [], changes)
+        result = self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=COPY/")
+        self.assertEqual(STILL_RUNNING, result.status, result.errors)
+        self.assertEqual("COPY/1\nnew\n", self.run_ok("get COPY/ --prefix"))
 
     def test_max_txn_ops_of_zero_means_no_limit(self) -> None:
         self.run_ok("put a/1 1")
