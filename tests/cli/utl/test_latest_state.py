@@ -2,12 +2,18 @@
 
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 from tests.cli.utl.support import UtlCase
 from tests.service.support import propose, put
+from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.client.inspection import parse_dump
+from twistedetcd.files.wal_type import wal_type_path
+from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest
+from twistedetcd.schema import KEY, META, SCHEDULED_COMPACTION_KEY
 
 NO_COMMITS = "--backend-batch-interval=1h"
 
@@ -60,6 +66,30 @@ class CrashTests(UtlCase):
         target = self.mktemp()
         self.run_successfully("export", target, f"--data-dir={self.directory}")
         self.assertEqual(f"{expected.hash}, {expected.revision}, 30", self.run_successfully("hashkv", target))
+
+    def test_record_lost_during_a_compaction_is_excused_only_where_a_start_excuses_it(self):
+        with closing(open_backend("lmdb", f"{self.directory}/member/snap")) as store:
+            checksummed = ChecksummedBackend(store, self.directory)
+            checksummed.verify()
+            checksummed.write({META: {SCHEDULED_COMPACTION_KEY: record_key(20, 0)}})
+            store.write({KEY: {record_key(30, 0): None}})
+        data_flag, database = f"--data-dir={self.directory}", f"{self.directory}/member/snap/db"
+        for line in (
+            ("export", self.mktemp(), data_flag),
+            ("export", self.mktemp(), data_flag, "--without-wal"),
+            ("dump", self.directory, "k0"),
+            ("snapshot", "status", self.directory),
+            ("snapshot", "restore", database, "--skip-hash-check", f"--data-dir={self.mktemp()}"),
+            ("defrag", data_flag),
+            ("recover", self.directory),
+        ):
+            status, _, errors = self.run_command(*line)
+            self.assertEqual((1, True), (status, "is damaged" in errors), line)
+        wal = shutil.move(f"{self.directory}/member/wal", self.mktemp())
+        export = ("export", self.mktemp(), data_flag, f"--wal-dir={wal}")
+        self.assertIn("is damaged", self.run_expecting_error(*export))
+        os.remove(wal_type_path(wal))  # as after a release that compacts without updating the checksum
+        self.run_successfully(*export)
 
     async def test_separate_wal_must_be_named(self):
         crashed, _ = await self.crash()

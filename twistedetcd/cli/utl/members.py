@@ -9,6 +9,7 @@ from twisted.internet.defer import execute
 
 from twistedetcd.backends.lmdb import is_lmdb_file
 from twistedetcd.cli.progress import ProgressCallback
+from twistedetcd.cli.utl.database import verify_backend
 from twistedetcd.cli.utl.interruptions import finish_command
 from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store_read_only
@@ -33,7 +34,6 @@ from twistedetcd.member_data.store.replacement import ReplacementStore
 from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.member_data.wal_selection import DEFAULT_WAL, find_wal, select_wal
 from twistedetcd.raft.types import Entry, HardState, Snapshot
-from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.store_copy import read_in_batches
 
@@ -70,7 +70,7 @@ class StagedDataDirectory:
                 check_database_version(image.pairs, path)
                 return copy_bbolt_to_backend(image, spec, self.snap_directory, progress)
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
-            verify_store(view, path)
+            verify_backend(store.backend, path)
             compute_database_status(store)  # decodes every record
             check_database_version(lambda bucket: view.range(bucket, b"", None), path)
             require_free_space(

@@ -12,8 +12,9 @@ from twistedetcd.backends.berkeleydb_salvage import RecordSalvager
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME
 from twistedetcd.backends.lmdb_pages import PageReader
 from twistedetcd.backends.locking import LOCK_FILE
+from twistedetcd.cli.utl.database import locate_store_directory
 from twistedetcd.cli.utl.dump import COMPACTION_MARKER_KEYS, dump_records
-from twistedetcd.cli.utl.stores import locate_store_directory, require_path_exists
+from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files import paths
