@@ -86,7 +86,7 @@ class FileKeyTests(SynchronousTestCase):
         self.assertCountEqual(KEYS_NOT_HONORED, [key for key in ETCD_KEYS if not is_honored(key)])
 
     def test_key_that_is_not_read_is_named_in_a_warning(self):
-        for key in sorted({*ETCD_KEYS, "ClientTLSInfo.AllowedCN"} - FILE_KEYS.keys()):
+        for key in sorted({*ETCD_KEYS, "ClientTLSInfo.ServerName"} - FILE_KEYS.keys()):
             text = key.replace(".", ": {") + ": 1" + "}" * key.count(".")
             [warning] = parsed(file=text).warnings
             self.assertIn(f"{key} in line 1 of the config file is an unknown key", warning)

@@ -7,7 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.config.support import parsed
 from twistedetcd.config import Config, parse
-from twistedetcd.config.root_password import find_open_peer_urls, with_root_password
+from twistedetcd.config.parsing import find_open_peer_urls
+from twistedetcd.config.root_password import with_root_password
 from twistedetcd.errors import ConfigError
 
 VARIABLE = "ETCD_ROOT_PASSWORD_FILE"
@@ -122,6 +123,17 @@ class OpenPeerPortTests(SynchronousTestCase):
             message = str(self.assertRaises(ConfigError, with_root_password, with_password))
             for text in ("http://0.0.0.0:2380", "--peer-trusted-ca-file", PRIVATE_FLAG, PRIVATE_VARIABLE):
                 self.assertIn(text, message)
+
+    def test_peers_option_forms_no_cluster_that_any_host_can_join(self) -> None:
+        def refusal(address: str = "a:2380", **options: object) -> str:
+            return Config.from_options(address=address, peers=[address], **options).empty_cluster_refusal
+
+        key_pair = {"peer_cert_file": "c", "peer_key_file": "k"}
+        for options in ({}, {"peer_auto_tls": True}, key_pair):
+            self.assertRegex(refusal(**options), "peer_trusted_ca_file.*peer_network_is_private=True")
+        self.assertEqual("", refusal(peer_network_is_private=True))
+        self.assertEqual("", refusal(peer_trusted_ca_file="ca", **key_pair))
+        self.assertEqual("", refusal("localhost:2380"))
 
     def test_refusal_names_the_keyword_argument_because_python_programs_ignore_the_variable(self) -> None:
         config = Config.from_options(address="a:2380", peers="a:2380", root_password_file="p")

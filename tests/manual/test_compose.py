@@ -7,7 +7,7 @@ import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import parse
-from twistedetcd.config.root_password import find_open_peer_urls
+from twistedetcd.config.parsing import find_open_peer_urls
 
 ROOT = Path(__file__).parents[2]
 
