@@ -148,6 +148,12 @@ class ImageTests(SynchronousTestCase):
         self.assertIn("set a password", self.refusal(**variables))
         self.assertEqual("a", self.configure(ETCD_ROOT_PASSWORD="a", **variables).root_password)
 
+    def test_refusal_and_warning_name_the_value_of_the_chart(self) -> None:
+        self.assertIn("auth.allowAnonymous=true", self.refusal(ALLOW_NONE_AUTHENTICATION="no"))
+        self.add_data(self.ours)
+        [warning] = self.configure(ALLOW_NONE_AUTHENTICATION="no").warnings
+        self.assertIn("auth.allowAnonymous=true", warning)
+
     def outcome_without_anonymous_clients(self, *flags: str, **variables: str) -> str:
         try:
             config = self.configure(*flags, ALLOW_NONE_AUTHENTICATION="no", **variables)

@@ -15,9 +15,10 @@ from tests.interop.releases import unpack_release
 from tests.interop.servers import run
 from tests.tiers import if_long
 from twistedetcd import __version__
+from twistedetcd.cli.daemon import image
 from twistedetcd.cluster.member import Member
 from twistedetcd.config import parse
-from twistedetcd.config.root_password import find_open_peer_urls
+from twistedetcd.config.parsing import find_open_peer_urls
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.server.auto.absent_seeds import find_absent_seeds
 
@@ -194,6 +195,28 @@ class ValueTests(SynchronousTestCase):
             flags = [flag.replace("$(POD_NAME)", "etcd-0") for flag in member["command"][1:]]
             environment = {one["name"]: one.get("value", "") for one in member["env"]}
             self.assertEqual([], find_open_peer_urls(parse(flags, environment, open)), values)
+
+    def test_rendered_pod_forms_an_open_store_only_with_consent(self) -> None:
+        consent = (f"extraEnv[0].name={image.ALLOW_NONE_VARIABLE}", "extraEnv[0].value=yes")
+        certificates, no_policy = "tls.clientSecret=client", "networkPolicy.enabled=false"
+        for values, remedy in (
+            ([], ANONYMOUS),
+            ([certificates, "tls.clientCertAuth=false"], ANONYMOUS),
+            ([certificates, no_policy], "networkPolicy.enabled=true"),
+            ([certificates, no_policy, "tls.peerSecret=peer"], ""),
+            ([certificates], ""),
+            (["auth.rootPasswordSecret=root"], ""),
+            ([ANONYMOUS], ""),
+            (consent, ""),
+        ):
+            member = container(*values)
+            flags = [flag.replace("$(POD_NAME)", "etcd-0") for flag in member["command"][1:]]
+            environment = {one["name"]: one.get("value", "") for one in member["env"]}
+            self.assertEqual(len(member["env"]), len(environment))  # A server-side apply refuses duplicates.
+            environment[image.DATA_DIRS_VARIABLE] = self.mktemp()
+            config = image.with_image_settings(parse(flags, environment, open), environment)
+            self.assertEqual(bool(remedy), bool(config.empty_cluster_refusal), values)
+            self.assertIn(remedy, config.empty_cluster_refusal)
 
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))
