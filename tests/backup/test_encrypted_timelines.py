@@ -181,6 +181,29 @@ class EncryptedTimelineTests(BackupCase):
             history = History(cluster_id=1, ancestor_ids=(ancestor_id,))
             self.assertEqual(key_id, find_earlier_key(config, self.target, history, ""))
 
+    def fail_reads_of_records(self, directory):
+        def read(name, offset=0):
+            if name.endswith(".json") and (self.source / name).parent == directory:
+                raise OSError(errno.EIO, "slow down")
+            return read_any(name, offset)
+
+        read_any = self.target.read
+        self.patch(self.target, "read", read)
+
+    def test_unreadable_records_do_not_show_that_the_backup_is_plain(self):
+        self.fail_reads_of_records(self.run_with(self.old))
+        self.assertFalse(self.run_with(None).exists())
+        self.assertIn(self.old.id, self.messages[0])
+
+    def test_key_with_unreadable_records_counts_only_in_our_cluster_or_its_ancestor(self):
+        [path] = self.run_with(None).glob("*.json")
+        self.fail_reads_of_records(self.run_with(self.old))
+        config = Mock(initial_cluster_token="another", configured_seed_urls=())
+        first_id = json.loads(path.read_text())["history_id"]
+        for ancestor_id, key_id in ((first_id, self.old.id), ("unrelated", "")):
+            history = History(cluster_id=1, ancestor_ids=(ancestor_id,))
+            self.assertEqual(key_id, find_earlier_key(config, self.target, history, "1/2/"))
+
     def drop_key_while_unmounted(self):
         """Start the member without its key, while the encrypted backup is away.  Return where that is."""
         self.run_with(self.old)

@@ -2,6 +2,7 @@
 
 import errno
 from random import Random
+from unittest.mock import Mock
 
 from tests.backup.case import BackupCase
 from tests.backup.test_restore import flip_one_bit
@@ -121,6 +122,8 @@ class RemovedMemberTests(FilesCase):
             disk = SimulatedFiles(Random(0))
             replace_file(disk, "/state", TimelineState(own.timeline.id).encode())
             log_end = LogPosition(History(cluster_id=0xC1), last_index=own.index)
-            writer = TimelineWriter(self.target, "c1/m1", disk, "/state", log_end, Random(0).randrange)
+            writer = TimelineWriter(
+                self.target, "c1/m1", disk, "/state", log_end, Random(0).randrange, Mock()
+            )
             deleted = writer.delete_expired_timelines(is_removed=bool, now_ms=900_000, verified=None)
             self.assertEqual([] if is_damaged else [removed.directory], deleted)
