@@ -15,7 +15,7 @@ class StopTests(SynchronousTestCase):
     def test_stopped_search_leaves_no_timer_and_lists_no_more(self):
         clock, target, run_in_thread = Clock(), Mock(), Mock(return_value=Deferred())
         backups = RestoreEnvironment(target=target, run_in_thread=run_in_thread, load_snapshot=Mock())
-        search = OwnBackupSearch(Mock(), Mock(clock=clock, backups=backups))
+        search = OwnBackupSearch(Mock(), clock, backups)
         search.poll()
         search.stop()
         self.assertEqual([], clock.getDelayedCalls())
