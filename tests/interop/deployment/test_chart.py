@@ -377,8 +377,8 @@ class APIServerTests(SynchronousTestCase):
     def test_upgrade_refuses_to_scale_down_over_a_ready_member(self) -> None:
         self.upgrade("replicas=5", ANONYMOUS)
         self.create_ready_pods("etcd-4")
-        self.upgrade("replicas=5")
-        self.assert_refused("would stop the voter etcd-4", "replicas=3")
+        self.upgrade("replicas=5", ANONYMOUS)
+        self.assert_refused("would stop the voter etcd-4", "replicas=3", ANONYMOUS)
         self.set_ready("etcd-4", False)
         self.upgrade("replicas=3")
         self.assertEqual(3, self.installed()["spec"]["replicas"])
