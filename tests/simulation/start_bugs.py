@@ -1,5 +1,6 @@
 """Bugs to plant in what a starting, self-managing member does with the calls of its application."""
 
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from unittest.mock import patch
@@ -9,7 +10,7 @@ from twistedetcd.api.held_calls import HeldCalls
 from twistedetcd.runtime.lifecycle.member_run import MemberRun
 from twistedetcd.testing.checks import Rule
 from twistedetcd.testing.simulation.auto.scenario import AutoSimulation
-from twistedetcd.testing.simulation.in_process import NEVER_ENDED, WATCH_REFUSED
+from twistedetcd.testing.simulation.in_process import NEVER_ENDED, WATCH_REFUSED, Application
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS
 
 MEMBERS = 3
@@ -39,8 +40,18 @@ def _hold_calls(run):
         channel.hold(HeldCalls(run._host.reactor, inf, lambda: None))
 
 
+@contextmanager
+def _plant_hold_calls():
+    # This bug also refuses watches.  That problem would end a seed before its disaster, where members wait.
+    with (
+        _plant({"quorum": _connect_clients, "rivals": _hold_calls}),
+        patch.object(Application, "_begin_watch", lambda application: None),
+    ):
+        yield
+
+
 START_BUGS = {
-    "hold-calls": (partial(_plant, {"quorum": _connect_clients, "rivals": _hold_calls}), NEVER_ENDED),
+    "hold-calls": (_plant_hold_calls, NEVER_ENDED),
     "write-to-old-store": (partial(_plant, {"rivals": _connect_clients}), Rule.DURABLE.name),
     "refused-watch": (partial(_plant, {"quorum": _connect_clients}), WATCH_REFUSED),
 }

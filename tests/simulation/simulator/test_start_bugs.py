@@ -7,7 +7,7 @@ from tests.simulation.start_bugs import START_BUGS
 from twistedetcd.testing.simulation.auto.discarded_writes import DiscardedWriteCheck
 from twistedetcd.testing.simulation.auto.forks import restore, take_backup
 from twistedetcd.testing.simulation.caller import Record
-from twistedetcd.testing.simulation.in_process import REQUEST_TIMEOUTS_MAX, Applications
+from twistedetcd.testing.simulation.in_process import Applications
 
 
 class OldSeedsBesideRestoredSeedTests(AutoScenario):
@@ -24,7 +24,7 @@ class OldSeedsBesideRestoredSeedTests(AutoScenario):
         self.wait_until(lambda: first.is_serving)
         for machine in old:
             machine.is_restart_disabled = False
-        self.run_for((REQUEST_TIMEOUTS_MAX + 1.5) * first.config.request_timeout_seconds)
+        self.run_for(2.5 * first.config.request_timeout_seconds)
         self.assertFalse(any(machine.is_serving for machine in old))
         problems, self.world.problems[:] = list(self.world.problems), []
         return [*problems, *map(str, check.find_violations())]

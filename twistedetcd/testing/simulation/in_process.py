@@ -44,6 +44,8 @@ PAUSE_SECONDS_MAX = 1.5
 """An application that calls more often would make a seed slower, but meet no other state."""
 REQUEST_TIMEOUTS_MAX = 3
 """A call may wait one timeout for the start and one in the member.  The third allows for coarse timers."""
+STARTING_REQUEST_TIMEOUTS_MAX = 1.3
+"""The same limit while the member has never served, so that the call can only have waited for the start."""
 WATCH_REFUSED = "a starting member refused a watch"
 NEVER_ENDED = "an in-process call never ended"
 
@@ -125,9 +127,10 @@ class Application(Service):
         pause_seconds = self._random.uniform(0.5, 1.5) * self._mean_pause_seconds
         self._mean_pause_seconds = min(PAUSE_GROWTH * self._mean_pause_seconds, PAUSE_SECONDS_MAX)
         process.clock.callLater(pause_seconds, self._call_repeatedly, pause_seconds)
+        timeouts_max = REQUEST_TIMEOUTS_MAX if process.has_served else STARTING_REQUEST_TIMEOUTS_MAX
         for call in list(self._pending):
             call.waited_seconds += paused_seconds
-            if call.waited_seconds > REQUEST_TIMEOUTS_MAX * process.machine.config.request_timeout_seconds:
+            if call.waited_seconds > timeouts_max * process.machine.config.request_timeout_seconds:
                 self._report_never_ended(call, f"within {call.waited_seconds:.0f} s")
         if self._applications.may_call:
             self._call()
