@@ -88,6 +88,7 @@ class RangeStreamTests(APICase):
         for request in (
             RangeRequest(key=b"a", sort_order=RangeRequest.DESCEND),
             RangeRequest(key=b"a", sort_order=RangeRequest.ASCEND, sort_target=RangeRequest.VALUE),
+            RangeRequest(key=b"a", sort_target=RangeRequest.CREATE, limit=1),
             RangeRequest(key=b"a", min_mod_revision=3),
         ):
             call = self.begin_stream(request)

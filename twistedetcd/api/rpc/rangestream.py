@@ -147,8 +147,7 @@ def _reject_sorting_and_filters(request: RangeRequest) -> None:
         request.min_create_revision,
         request.max_create_revision,
     )
-    is_ascending = request.sort_target == RangeRequest.KEY and request.sort_order != RangeRequest.DESCEND
-    if not (is_ascending or request.sort_order == RangeRequest.NONE):
+    if request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND:
         raise EtcdError.told(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
     if any(filters):
         raise EtcdError.told(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
