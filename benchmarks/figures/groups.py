@@ -17,7 +17,7 @@ from benchmarks.harness.session import Group, Session
 from benchmarks.large_store import run as large_store
 from benchmarks.large_store.cluster import Settings
 from benchmarks.large_store.dataset import Dataset
-from benchmarks.large_store.steps import OURS_ONLY, STEPS
+from benchmarks.large_store.steps import OURS_ONLY, STEPS, count_copies
 from benchmarks.results import Row, Sample
 
 SLOW_DISKS = ("1ms", "10ms")
@@ -121,7 +121,9 @@ def large_store_settings(keys: int, etcd: Program) -> Settings:
     """Return the settings of the large store, for which both servers use etcd's tools."""
     dataset = Dataset(keys, range(LARGE_VALUE_BYTES, LARGE_VALUE_BYTES + 1))
     [ctl], [utl] = etcd.tool("ctl"), etcd.tool("utl")
-    return Settings(dataset, Path(ctl), Path(utl), LARGE_PUTS_PER_SECOND, LARGE_WAIT_SECONDS_MAX)
+    return Settings(
+        dataset, Path(ctl), Path(utl), LARGE_PUTS_PER_SECOND, LARGE_WAIT_SECONDS_MAX, count_copies(STEPS)
+    )
 
 
 def large_store_group(keys: int) -> Group:

@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from benchmarks.harness.machine import host_info
@@ -26,7 +26,7 @@ from benchmarks.harness.programs import OURS, etcd_program, find_etcds, our_prog
 from benchmarks.large_store.cluster import Settings
 from benchmarks.large_store.dataset import VALUE_BYTES_MAX, Dataset, stored_bytes_per_key
 from benchmarks.large_store.run import Outcome, run
-from benchmarks.large_store.steps import OUR_CTL, OUR_UTL, STEPS, Step
+from benchmarks.large_store.steps import OUR_CTL, OUR_UTL, STEPS, Step, count_copies
 from benchmarks.report import number, table
 
 SERVERS = (OURS, "etcd")
@@ -101,6 +101,12 @@ def parser() -> argparse.ArgumentParser:
     steps_help = f"steps to run, along with those that they need (all: {', '.join(STEP_NAMES)})"
     add("--steps", type=select_steps, default=STEPS, help=steps_help)
     add("--servers", type=lambda text: _names(text, SERVERS), default=",".join(SERVERS), help="(%(default)s)")
+    add(
+        "--memory",
+        type=quantity,
+        help="limit each member's and tool's memory, with its page cache; needs root",
+    )
+    add("--backend", default="lmdb", help="twistedetcd's backend (%(default)s)")
     add("--write-rate", type=quantity, default=500, help="puts/s in defragmentation and replacement (500)")
     add("--timeout", type=quantity, default=1200, help="limit on each wait, in seconds (1200)")
     add("--directory", type=Path, default=tempfile.gettempdir(), help="where to keep the data (%(default)s)")
@@ -142,11 +148,20 @@ def _tools(etcds: Sequence[str]) -> tuple[Path, Path]:
 def _benchmark(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
     """Run the selected servers, and append to ``outcomes`` after each step."""
     etcds = find_etcds(os.environ) if "etcd" in options.servers or os.environ.get("ETCD") else []
-    programs = [our_program("")] if OURS in options.servers else []
+    ours = our_program("")
+    with_backend = replace(ours, argv=lambda config: [*ours.argv(config), f"--backend={options.backend}"])
+    programs = [with_backend] if OURS in options.servers else []
     programs += map(etcd_program, etcds if "etcd" in options.servers else [])
     sizes = options.value_bytes
     dataset = Dataset(options.keys or math.ceil(options.size / stored_bytes_per_key(sizes)), sizes)
-    settings = Settings(dataset, *_tools(etcds), options.write_rate, options.timeout)
+    settings = Settings(
+        dataset,
+        *_tools(etcds),
+        options.write_rate,
+        options.timeout,
+        count_copies(options.steps),
+        options.memory,
+    )
     restores = any(step.name == "restore" for step in options.steps)
     if restores and "etcd" in options.servers and settings.utl == OUR_UTL:
         raise BenchError(
@@ -155,12 +170,13 @@ def _benchmark(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
         )
     if (free := shutil.disk_usage(options.directory).free) < settings.disk_bytes_max:
         raise BenchError(
-            f"{options.directory} has {free / 1e9:.1f} GB free, and this size needs "
+            f"{options.directory} has {free / 1e9:.1f} GB free, and these steps need "
             f"{settings.disk_bytes_max / 1e9:.1f} GB; free some space or use --directory."
         )
     with tempfile.TemporaryDirectory(dir=options.directory) as name:
         machine = host_info(Path(name))
     setup = {"keys": dataset.keys, "value_bytes": [sizes[0], sizes[-1]], "write_rate": options.write_rate}
+    setup |= {"backend": options.backend, "memory_bytes": options.memory}
     setup |= {"tools": [settings.ctl.name, settings.utl.name], "disk_bytes_max": settings.disk_bytes_max}
     print("; ".join(f"{name}: {value}" for name, value in (setup | machine).items()), end="\n\n", flush=True)
 

@@ -18,6 +18,7 @@ from benchmarks.harness.processes import BenchError, ChildProcesses
 from benchmarks.harness.programs import MemberConfig, Program, member_configs
 from benchmarks.harness.servers import Server, find_leader
 from benchmarks.large_store.dataset import Dataset
+from benchmarks.large_store.memory_limits import MemoryLimits
 from benchmarks.large_store.monitors import Writes, disk_bytes, writing
 from twistedetcd.pb import rpc_pb2
 
@@ -38,6 +39,8 @@ class Settings:
         utl: The path of ``etcdutl`` or ``twistedetcdutl``.
         puts_per_second: The write load during defragmentation and replacement.
         timeout_seconds: The limit on each wait.
+        copies: How many copies of the store the steps need at once.
+        memory_bytes: The limit on the memory of each member and tool, with its page cache, if any.
     """
 
     dataset: Dataset
@@ -45,11 +48,18 @@ class Settings:
     utl: Path
     puts_per_second: float
     timeout_seconds: float
+    copies: float
+    memory_bytes: int | None = None
 
     @property
     def disk_bytes_max(self) -> int:
-        """The space for three members and two further copies in transit, plus WALs and concurrent writes."""
-        return round(5.25 * self.dataset.estimated_bytes) + 2 * 10**9
+        """The space for the copies, each with overwritten keys and concurrent writes, and for the WALs."""
+        return round(1.25 * self.copies * self.dataset.estimated_bytes) + 2 * 10**9
+
+    @property
+    def quota_bytes(self) -> int:
+        """A quota that no step reaches."""
+        return 2 * self.dataset.estimated_bytes + 2 * 10**9
 
 
 class Cluster:
@@ -63,13 +73,19 @@ class Cluster:
     """
 
     def __init__(
-        self, children: ChildProcesses, program: Program, directory: Path, settings: Settings
+        self,
+        children: ChildProcesses,
+        limits: MemoryLimits,
+        program: Program,
+        directory: Path,
+        settings: Settings,
     ) -> None:
         self.program, self.directory, self.settings = program, directory, settings
         self.members: list[Server] = []
         self.revisions = range(1, 2)
         self.write_errors: list[str] = []
         self._children = children
+        self._limits = limits
         self._used_bytes = 0
 
     def close(self) -> None:
@@ -90,11 +106,11 @@ class Cluster:
     def start(self, config: MemberConfig, *flags: str) -> Server:
         """Start a member, and wait until it serves a serializable read at the current revision."""
         common = (
-            f"--quota-backend-bytes={self.settings.disk_bytes_max // 2}",
+            f"--quota-backend-bytes={self.settings.quota_bytes}",
             "--strict-reconfig-check=false",  # it would delay each membership change by five seconds
         )
-        program = replace(self.program, argv=lambda config: [*self.program.argv(config), *common, *flags])
-        member = Server(self._children, program, config)
+        argv = [*self._limits.build_prefix(config.name), *self.program.argv(config), *common, *flags]
+        member = Server(self._children, replace(self.program, argv=lambda config: argv), config)
         read = rpc_pb2.RangeRequest(key=messages.key(0), revision=self.revisions[0], serializable=True)
         timeout = self.settings.timeout_seconds
         member.wait_until_ready(messages.RANGE, read.SerializeToString(), timeout, POLL_SECONDS)
@@ -159,14 +175,16 @@ class Cluster:
                 raise BenchError(f"timed out waiting for {what}")
             time.sleep(poll_seconds)
 
-    def run_tool(self, *command: object) -> str:
-        """Run a program, and return its output or raise `BenchError`."""
+    def run_tool(self, *command: object, host: str = "tools") -> str:
+        """Run a program within the memory limit of ``host``, and return its output or raise `BenchError`."""
         log = self.directory / "tool.log"
         # Inherited ETCDCTL_* variables could conflict with the flags, or name another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
         environment["TMPDIR"] = str(self.directory)
         with log.open("wb") as file:
-            process = self._children.spawn(list(map(str, command)), file, environment)
+            process = self._children.spawn(
+                [*self._limits.build_prefix(host), *map(str, command)], file, environment
+            )
         process.wait(self.settings.timeout_seconds)
         self._children.end(process.pid)
         output = log.read_text(errors="replace").strip()

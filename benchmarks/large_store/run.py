@@ -11,6 +11,7 @@ from benchmarks.harness.processes import ChildProcesses, memory_mib
 from benchmarks.harness.programs import OURS, Program
 from benchmarks.harness.session import FAILURES
 from benchmarks.large_store.cluster import Cluster, Settings, status
+from benchmarks.large_store.memory_limits import MemoryLimits
 from benchmarks.large_store.monitors import sampling
 from benchmarks.large_store.steps import OURS_ONLY, Figures, Step
 
@@ -37,8 +38,9 @@ def run(program: Program, steps: Sequence[Step], settings: Settings, parent: Pat
     """Yield the outcome of each step until one cannot be completed. Closing this deletes all data."""
     with (
         TemporaryDirectory(prefix="twistedetcd-bench-", dir=parent) as name,
+        closing(MemoryLimits(settings.memory_bytes)) as limits,
         ChildProcesses() as children,
-        closing(Cluster(children, program, Path(name).resolve(), settings)) as cluster,
+        closing(Cluster(children, limits, program, Path(name).resolve(), settings)) as cluster,
     ):
         for step in steps:
             if step.name in OURS_ONLY and program.name != OURS:

@@ -5,7 +5,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -96,7 +96,7 @@ def _restore(cluster: Cluster) -> Figures:
     flags.append(f"--initial-advertise-peer-urls={config.peer_url}")
     flags.append("--bump-revision=0")  # so that both programs keep the history
     started = time.monotonic()
-    cluster.run_tool(cluster.settings.utl, "snapshot", "restore", path, *flags)
+    cluster.run_tool(cluster.settings.utl, "snapshot", "restore", path, *flags, host=config.name)
     tool_seconds = time.monotonic() - started
     path.unlink()
     member = cluster.start(config)
@@ -195,6 +195,7 @@ class Step(NamedTuple):
     Attributes:
         name: Its name in ``--steps`` and in reports.
         run: Performs it.
+        copies: How many copies of the store exist at once during it, including those in transit.
         needs: The step that must run before it, if any.
         restarts: Whether it restarts the leader, which begins a new term.
         leaves: The name of a copy that only the step which needs this one uses, and deletes.
@@ -202,23 +203,31 @@ class Step(NamedTuple):
 
     name: str
     run: Callable[[Cluster], Figures]
+    copies: float
     needs: str = "fill"
     restarts: bool = False
     leaves: str = ""
 
 
 STEPS = (
-    Step("fill", _fill, needs="", restarts=True),
-    Step("cold-restart", _restart_cold, restarts=True),
-    Step("warm-restart", _restart_warm, restarts=True),
-    Step("snapshot", _save_snapshot, leaves=SNAPSHOT_FILE),
-    Step("restore", _restore, needs="snapshot"),
-    Step("backup", _back_up, restarts=True, leaves=BACKUP_DIRECTORY),
-    Step("backup-verify", _verify_backup, needs="backup"),
-    Step("compaction", _compact),
-    Step("defragmentation", _defragment),
-    Step("new-member", lambda cluster: _join(cluster, "m2", PROBE_PUTS_PER_SECOND)),
-    Step("third-member", lambda cluster: _join(cluster, "m3", PROBE_PUTS_PER_SECOND), needs="new-member"),
-    Step("replacement", _replace, needs="third-member"),
+    Step("fill", _fill, 1, needs="", restarts=True),
+    Step("cold-restart", _restart_cold, 1, restarts=True),
+    Step("warm-restart", _restart_warm, 1, restarts=True),
+    Step("snapshot", _save_snapshot, 2, leaves=SNAPSHOT_FILE),
+    Step("restore", _restore, 3, needs="snapshot"),
+    Step("backup", _back_up, 3, restarts=True, leaves=BACKUP_DIRECTORY),
+    Step("backup-verify", _verify_backup, 3, needs="backup"),
+    Step("compaction", _compact, 1),
+    Step("defragmentation", _defragment, 2),
+    Step("new-member", lambda cluster: _join(cluster, "m2", PROBE_PUTS_PER_SECOND), 2),
+    Step("third-member", lambda cluster: _join(cluster, "m3", PROBE_PUTS_PER_SECOND), 3, needs="new-member"),
+    Step("replacement", _replace, 3, needs="third-member"),
 )
+
+
+def count_copies(steps: Iterable[Step]) -> float:
+    """Return how many copies of the store the steps need at once."""
+    return max(step.copies for step in steps)
+
+
 OURS_ONLY = ("backup", "backup-verify")

@@ -4,6 +4,7 @@ import argparse
 import io
 import json
 import os
+import re
 import sys
 from pathlib import Path
 from unittest import mock, skipUnless
@@ -77,8 +78,26 @@ class RunTests(SynchronousTestCase):
         return status
 
     def run_after_fill(self, function):
-        self.patch(command, "STEPS", [STEPS[0], Step("compaction", function)])
+        self.patch(command, "STEPS", [STEPS[0], Step("compaction", function, copies=1)])
         return self.run_command("--keys=20")
+
+    def test_only_the_space_for_the_chosen_steps_is_demanded(self):
+        for steps, gigabytes in (("compaction", "1250002.0"), ("snapshot", "2500002.0")):
+            self.assertEqual(1, self.run_command("--size=1000TB", f"--steps={steps}"))
+            self.assertIn(f"need {gigabytes} GB", sys.stderr.getvalue())
+
+    @if_long
+    @skipUnless(os.access("/sys/fs/cgroup/memory", os.W_OK), "needs root, and version 1 of cgroups")
+    def test_member_runs_in_a_cgroup_with_the_memory_limit_which_is_removed_afterwards(self):
+        def read_limit(cluster):
+            [path] = re.findall(r":memory:/(.*)", Path(f"/proc/{cluster.leader().pid}/cgroup").read_text())
+            self.cgroup = Path("/sys/fs/cgroup/memory", path)
+            self.assertEqual(1 << 30, int((self.cgroup / "memory.limit_in_bytes").read_text()))
+            return {}
+
+        self.patch(command, "STEPS", [STEPS[0], Step("compaction", read_limit, copies=1)])
+        self.assertEqual(0, self.run_command("--keys=20", "--memory=1GiB"), sys.stderr.getvalue())
+        self.assertFalse(self.cgroup.exists())
 
     def test_too_little_free_disk_space_is_refused_at_once(self):
         self.assertEqual(1, self.run_command("--size=1000TB"))
