@@ -17,4 +17,6 @@ Fast paths, each with the test that compares it with the general path:
 - The key-value hash covers uncompacted records in blocks (``tests/mvcc/test_hash.py``).
 - A range delete, a lease revocation and a transaction of plain puts write up to 1,000 keys per call
   (``tests/mvcc/test_large_revisions.py``).
+- A lagging watch finds its next change in the index, and skips the history before that change
+  (``tests/mvcc/test_watch_skipping.py``).
 """
