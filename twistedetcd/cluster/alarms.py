@@ -9,13 +9,26 @@ from twistedetcd.interfaces import IOverlay
 from twistedetcd.pb.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmMember, AlarmType
 from twistedetcd.schema import ALARM
 
-__all__ = ["CORRUPT", "NONE", "NOSPACE", "SAVE_BOTH_SIDES_ADVICE", "Alarms", "alarm_name"]
+__all__ = [
+    "CORRUPT",
+    "FREE_SPACE_ADVICE",
+    "NONE",
+    "NOSPACE",
+    "SAVE_BOTH_SIDES_ADVICE",
+    "Alarms",
+    "alarm_name",
+]
 
 SAVE_BOTH_SIDES_ADVICE = (
     "Save the data of both sides before you replace a member, because the majority need not be right, "
     'and follow "The members disagree" in docs/emergencies.md'
 )
 """The next step in a member's messages about hashes that differ."""
+FREE_SPACE_ADVICE = (
+    "delete keys (the last one in a separate command, because a compaction keeps the latest deletion), "
+    "compact, and defragment each member"
+)
+"""The steps that free a full store.  A deleted key with a small value takes almost its whole size."""
 
 
 class Alarms:

@@ -83,6 +83,11 @@ class MemberRegistry:
         """Return whether a member ID was removed; such an ID is never reused."""
         return node_id in self._removed_member_ids
 
+    def name_of(self, node_id: int) -> str:
+        """Return a member's name for a message, or its hexadecimal ID if it is unnamed or unknown."""
+        member = self.member(node_id)
+        return member.name if member and member.name else f"{node_id:x}"
+
     def member(self, node_id: int) -> Member | None:
         """Return the member with this ID, or ``None``."""
         return self._members.get(node_id)

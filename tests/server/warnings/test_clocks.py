@@ -49,8 +49,8 @@ class ClocksTests(SynchronousTestCase):
         self.offset = 0.0
         self.peers, other = FakePeers(self.clock), FakePeers(self.clock)
         self.peers.other = other
-        self.clocks = ClockDriftMonitor(self.clock, self.wall, cast(Any, self.peers), lambda: [2])
-        ClockDriftMonitor(self.clock, lambda: self.wall() + self.offset, cast(Any, other), lambda: [1])
+        self.clocks = ClockDriftMonitor(self.clock, self.wall, cast(Any, self.peers), lambda: [2], str)
+        ClockDriftMonitor(self.clock, lambda: self.wall() + self.offset, cast(Any, other), lambda: [1], str)
 
     def wall(self) -> float:
         """The wall clock of member 1."""
@@ -63,7 +63,7 @@ class ClocksTests(SynchronousTestCase):
             self.clocks.start()
             self.clock.advance(latency_seconds)
             self.clock.advance(latency_seconds)
-            warnings = WarningList(self.clock)
+            warnings = WarningList(self.clock, lambda: False)
             warnings.sources.append(self.clocks.warnings)
             warnings.poll()
         self.clocks.stop()

@@ -27,7 +27,8 @@ from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
 class WarningListTests(SynchronousTestCase):
     def setUp(self):
         self.clock, self.conditions = Clock(), []
-        self.warnings = WarningList(self.clock)
+        self.is_auth_enabled = False
+        self.warnings = WarningList(self.clock, lambda: self.is_auth_enabled)
         self.warnings.sources.append(lambda: self.conditions)
         self.warnings.start()
 
@@ -47,6 +48,19 @@ class WarningListTests(SynchronousTestCase):
         self.conditions = []
         self.assertEqual([("warning cleared", "disk", "8 MB")], self.logged_within(60))
         self.assertEqual([], self.warnings.current())
+
+    def test_command_mentions_a_login_only_while_authentication_is_enabled(self):
+        login = " (with a login such as --user=root)"
+        for self.is_auth_enabled, command, addition in (
+            (False, "`twistedetcdctl top`", ""),
+            (True, "`twistedetcdctl top`", login),
+            (True, "`ETCDCTL_ENDPOINTS=a:1 twistedetcdctl backup now`", login),
+            (True, "`twistedetcdutl backup list`", ""),
+        ):
+            self.conditions = [MemberWarning(WarningKind.DISK, f"Run {command}.")]
+            self.warnings.poll()
+            [warning] = self.warnings.current()
+            self.assertEqual(f"Run {command}{addition}.", warning.message)
 
     def test_condition_with_a_delay_must_last_without_a_break(self):
         brief = MemberWarning(WarningKind.PENDING_ACTION, "waiting", delay_seconds=30)
@@ -138,14 +152,14 @@ class AlarmAdviceTests(SynchronousTestCase):
     def test_corrupt_alarm_says_to_save_both_sides_before_a_replacement(self):
         member = MemberHarness().start().member
         member.alarms.activate(CORRUPT, member.identity.id)
-        [warning] = alarm_warnings(member.alarms)
+        [warning] = alarm_warnings(member.alarms, member.cluster)
         self.assertIn("Save the data of both sides before you replace a member", warning.message)
 
     def test_nospace_alarm_names_each_step_that_frees_space(self):
         member = MemberHarness().start().member
         member.alarms.activate(NOSPACE, member.identity.id)
-        [warning] = alarm_warnings(member.alarms)
-        self.assertIn("Delete keys, compact and defragment", warning.message)
+        [warning] = alarm_warnings(member.alarms, member.cluster)
+        self.assertRegex(warning.message, "delete keys .the last one in a separate.*compact.*defrag.*disarm")
 
 
 class StaleVoterPolicyTests(SynchronousTestCase):

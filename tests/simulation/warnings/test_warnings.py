@@ -206,7 +206,7 @@ class SingleMemberTests(WarningScenario):
     def test_alarm(self):
         alarm = {"memberID": self.leader.member_id, "alarm": pb.NOSPACE}
         self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, **alarm), self.leader)
-        self.assert_appears("alarm", "NOSPACE")
+        self.assert_appears("alarm", f"Member {self.leader.name} has the alarm NOSPACE")
         self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, **alarm), self.leader)
         self.assert_all_clear()
 
@@ -387,7 +387,7 @@ class ThreeMemberTests(WarningScenario):
     def test_clock_drift(self):
         drifting = self.followers[0]
         drifting.shift_wall_clock(20)
-        self.assert_appears("clock_drift", f"member {drifting.member_id:x}", self.leader)
+        self.assert_appears("clock_drift", f"member {drifting.name} ", self.leader)
         drifting.shift_wall_clock(-20)
         self.assert_all_clear()
 

@@ -56,7 +56,9 @@ class Monitoring:
         self._host, self._disk, self._state = host, disk, state
         self._storage, self._consensus = storage, consensus
         clock, clustering = host.clock, consensus.clustering
-        self.clock_drift = ClockDriftMonitor(clock, host.wall_clock, clustering.peers, clustering.peer_ids)
+        self.clock_drift = ClockDriftMonitor(
+            clock, host.wall_clock, clustering.peers, clustering.peer_ids, state.cluster.name_of
+        )
         clustering.capabilities.on_capabilities_received.append(self.clock_drift.on_peer_reached)
         directories = {BACKEND_DISK: disk.backend_directory, WAL_DISK: disk.directory.wal}
         self.free_space = Sampler(
@@ -70,10 +72,10 @@ class Monitoring:
         transfer.on_snapshot_loaded.append(lambda _: comparison.on_store_replaced())
         replaced_store = ReplacedStore(disk.store, transfer, comparison.differs_from_leader)
         forked_copies = ForkedCopies(host.run_in_worker, disk.directory, replaced_store)
-        self.warnings = WarningList(clock)
+        self.warnings = WarningList(clock, lambda: state.auth.enabled)
         self.warnings.sources += [
             partial(conditions.leader_warnings, consensus.node.raft),
-            partial(conditions.alarm_warnings, state.alarms),
+            partial(conditions.alarm_warnings, state.alarms, state.cluster),
             partial(conditions.stall_warnings, stalls),
             partial(conditions.pending_action_warnings, host.automatic_actions),
             partial(stuck_write_warnings, state.cluster, consensus.node.raft),

@@ -52,6 +52,7 @@ def quota_warnings(
         yield MemberWarning(
             WarningKind.QUOTA,
             f"The store takes {used:.0%} {of_quota}, and writes fail when it is full; history takes "
-            f"{history:.0%}, and {cause}. {step}, or raise --quota-backend-bytes.",
+            f"{history:.0%}, and {cause}. {step}, or raise --quota-backend-bytes. "
+            "A compaction keeps the latest deletion, so write or delete one more key before it.",
             delay_seconds=COMPACTION_WAIT_SECONDS if will_compact else 0.0,
         )
