@@ -209,18 +209,20 @@ class MemberOverview(_message.Message):
     def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., is_learner: _Optional[bool] = ..., error: _Optional[str] = ..., applied_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., requests: _Optional[int] = ..., pending_actions: _Optional[_Iterable[str]] = ..., release: _Optional[str] = ...) -> None: ...
 
 class OverviewResponse(_message.Message):
-    __slots__ = ("header", "members", "leader", "alarms", "oldest_revision")
+    __slots__ = ("header", "members", "leader", "alarms", "oldest_revision", "is_auth_disabled")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     ALARMS_FIELD_NUMBER: _ClassVar[int]
     OLDEST_REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_AUTH_DISABLED_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     members: _containers.RepeatedCompositeFieldContainer[MemberOverview]
     leader: int
     alarms: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.AlarmMember]
     oldest_revision: int
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberOverview, _Mapping]]] = ..., leader: _Optional[int] = ..., alarms: _Optional[_Iterable[_Union[_rpc_pb2.AlarmMember, _Mapping]]] = ..., oldest_revision: _Optional[int] = ...) -> None: ...
+    is_auth_disabled: bool
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberOverview, _Mapping]]] = ..., leader: _Optional[int] = ..., alarms: _Optional[_Iterable[_Union[_rpc_pb2.AlarmMember, _Mapping]]] = ..., oldest_revision: _Optional[int] = ..., is_auth_disabled: _Optional[bool] = ...) -> None: ...
 
 class WarningsRequest(_message.Message):
     __slots__ = ()

@@ -79,6 +79,7 @@ class ClusterInspectionAPI:
             leader=self._member.node.raft.lead,
             alarms=self._member.alarms.active(),
             oldest_revision=max(self._member.store.compact_revision, 1),
+            is_auth_disabled=not self._member.auth.enabled,
         )
         for member, (responded, result) in results:
             row = response.members.add(

@@ -7,6 +7,9 @@ const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth stor
 /** The latest Overview response and its time, the members' warnings (null without the root role), and a callback for a rejected token. */
 export const state = { overview: null, overviewAt: 0, warnings: [], onLoginNeeded() {} };
 export const revision = () => Number(state.overview.header.revision);
+export const isRetained = (rev) => rev >= Number(state.overview.oldest_revision);
+/** Sends a "records" event whose `detail` is a Map of what a write of this page has left in its keys. */
+export const ownWrites = new EventTarget();
 
 /** The login, stored by path: a proxy can serve several clusters from one origin. */
 export const session = {
@@ -124,6 +127,12 @@ export async function* pages(request, signal) {
   }
 }
 
+/** Return the record that a write has made at a revision, if any. */
+const recordAfter = ({ key, before, after }, rev) => after && {
+  key, value: after.value, lease: after.lease,
+  create_revision: before?.create_revision ?? rev, mod_revision: rev, version: String(Number(before?.version ?? 0) + 1),
+};
+
 /**
  * Atomically replace each key's record `before` with `after`; either may be absent.
  *
@@ -144,5 +153,8 @@ export async function compareAndSwap(writes, signal) {
   });
   state.overview.header.revision = header.revision;
   const records = responses.flatMap((response) => response.response_range?.kvs ?? []);
-  return { revision: Number(header.revision), found: succeeded ? null : new Map(records.map((record) => [record.key, record])) };
+  const found = succeeded ? null : new Map(records.map((record) => [record.key, record]));
+  const detail = new Map(writes.map((write) => [write.key, found ? found.get(write.key) : recordAfter(write, header.revision)]));
+  ownWrites.dispatchEvent(new CustomEvent("records", { detail }));
+  return { revision: Number(header.revision), found };
 }

@@ -12,7 +12,7 @@ import { clearWarnings, countWarnings, refreshWarnings } from "./warnings.js";
 // A view fills the page until its signal aborts.  It may return a function that takes new URL parameters.
 const VIEWS = { cluster: clusterView, keys: keysView, usage: usageView, leases: leasesView };
 const find = (selector) => document.querySelector(selector);
-const FINDING_MEMBERS = "To see which members run, use twistedetcdctl check cluster with all of their endpoints.";
+const FINDING_MEMBERS = "To see which members run, use twistedetcdctl check cluster with --user and all of their endpoints.";
 let current = null;
 let needsLogin = false;
 
@@ -95,11 +95,14 @@ function showProblem(text, isDisconnected = false) {
 }
 
 function showConnectedMember() {
-  const { header, members } = state.overview;
+  const { header, members, alarms } = state.overview;
   const name = members.find((one) => one.ID === header.member_id)?.name;
   const warningCount = countWarnings(header.member_id);
-  find("#connection").classList.toggle("warned", warningCount > 0);
-  patch(find("#connection"), name, warningCount > 0 && ` · ${count(warningCount, "warning")}`, ` · revision ${revision()}`);
+  find("#connection").classList.toggle("warned", Boolean(alarms) || warningCount > 0);
+  find("#connection").classList.toggle("alarmed", Boolean(alarms));
+  // Any member's alarm stops the writes of all, and every user may see it.
+  patch(find("#connection"), name, alarms && ` · writes fail (${alarms[0].alarm})`,
+    warningCount > 0 && ` · ${count(warningCount, "warning")}`, ` · revision ${revision()}`);
 }
 
 /** Say why there is no overview, and how old the one is that the page still shows. */
@@ -121,7 +124,8 @@ async function poll() {
     return;
   }
   state.overviewAt = Date.now();
-  const { leader } = state.overview;
+  const { leader, is_auth_disabled: isAuthDisabled } = state.overview;
+  if (isAuthDisabled) session.set({});
   const { user } = session.get();
   showProblem(leader ? "" : "This member has no leader. Keys and leases are unavailable until a majority of members is reachable.");
   showConnectedMember();

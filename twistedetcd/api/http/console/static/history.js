@@ -1,6 +1,6 @@
 // The history of a key, with diffs, or the revisions that changed a prefix.
 
-import { call, mayHideKeys, revision, state } from "./api.js";
+import { call, isRetained, mayHideKeys, revision, state } from "./api.js";
 import { diff } from "./diff.js";
 import { fromBase64, int, label, number, time } from "./format.js";
 import { revertDialog, undoDialog } from "./revert.js";
@@ -8,13 +8,14 @@ import { badge, button, card, checkbox, empty, h, keyLink, link, live, nothingRe
 
 const PAGE = 15;
 const SEARCH_PAGE = 1000, SEARCH_PAGES_MAX = 10;
-const isRetained = (rev) => rev >= int(state.overview.oldest_revision);
+const revealRevision = () => document.querySelector(".timeline").scrollIntoView({ block: "nearest" });
 
 export function historyCard(prefix, key, signal) {
   let newest = 0, jumpTo = null;
   const heading = (change) => [
-    h(isRetained(change.revision) ? "a" : "span", { href: link("keys", { prefix, key, rev: change.revision }) },
-      `Revision ${change.revision}`),
+    isRetained(change.revision)
+      ? h("a", { href: link("keys", { prefix, key, rev: change.revision }), onclick: revealRevision }, `Revision ${change.revision}`)
+      : h("span", `Revision ${change.revision}`),
     h("span.muted", time(change.time_ms)),
   ];
 

@@ -15,9 +15,11 @@ function remaining({ TTL, grantedTTL }) {
   return int(TTL) > int(grantedTTL) ? `${number(TTL)} s left` : `${number(TTL)} of ${number(grantedTTL)} s left`;
 }
 
-/** Return the IDs that a text can stand for: etcdctl prints them in hexadecimal, and in decimal in its JSON output. */
-function possibleIDs(text) {
-  const [, sign, digits] = text.match(/^(-?)([0-9a-f]{1,20})$/) ?? [];
+const normalize = (text) => text.trim().toLowerCase().replace(/^(-?)0x/, "$1");
+
+/** Return the IDs that a text can stand for: first in hexadecimal, as the page and etcdctl print them, and then in decimal, as in JSON. */
+function possibleIDs(text = "") {
+  const [, sign, digits] = normalize(text).match(/^(-?)([0-9a-f]{1,20})$/) ?? [];
   if (!digits) return [];
   const magnitudes = [BigInt(`0x${digits}`), /^\d+$/.test(digits) && BigInt(digits)].filter((one) => one && one < 2n ** 64n);
   return [...new Set(magnitudes.map((one) => String(BigInt.asIntN(64, sign ? -one : one))))];
@@ -25,7 +27,7 @@ function possibleIDs(text) {
 
 /** Return the ID that the search names, or else all IDs that contain it.  Only the latter needs permission for all leases. */
 async function findIDs(search, signal) {
-  const text = search.trim().toLowerCase().replace(/^(-?)0x/, "$1");
+  const text = normalize(search);
   const named = await Promise.all(possibleIDs(text).map((ID) => call("lease/timetolive", { ID }, signal)));
   const existing = named.filter(({ TTL }) => TTL !== "-1");
   if (existing.length) return existing.map(({ ID }) => ID);
@@ -70,7 +72,7 @@ function leaseList({ start, search = "" }, selected, signal) {
   }
   function row(lease) {
     const onclick = () => lease.ID === selected() && reveal(); // the URL stays the same, so no update follows
-    return h("a.row.lease", { href: href({ id: lease.ID }), leaseID: lease.ID, onclick, ariaCurrent: lease.ID === selected() },
+    return h("a.row.lease", { href: href({ id: hexID(lease.ID) }), leaseID: lease.ID, onclick, ariaCurrent: lease.ID === selected() },
       h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys));
   }
   function render({ first, total, leases }) {
@@ -87,8 +89,8 @@ function leaseList({ start, search = "" }, selected, signal) {
   return live(signal, { version, load, render, denied: `${advice} Listing leases requires permission for all attached keys.` });
 }
 
-function leaseCard(ID, signal) {
-  if (!ID) return h("section.card", empty("Select a lease to see its keys"));
+function leaseCard(ID, isRequested, signal) {
+  if (!ID) return h("section.card", empty("Select a lease to see its keys", isRequested && "The address does not contain a valid lease ID."));
   const load = () => call("lease/timetolive", { ID, keys: true }, signal);
   return h("section.card.opened", { tabIndex: -1, ariaLabel: "Details" }, live(signal, { version, load, render: details, denied }));
 }
@@ -100,19 +102,19 @@ function reveal() {
 }
 
 export function leasesView(page, initial, signal) {
-  let parameters;
+  let parameters, id;
   const list = Object.assign(region(".rows", signal), scrollable("Leases")), opened = region(".stack", signal);
   const search = searchField("Search leases", "Search by ID",
     (text) => location.replace(link("leases", { id: parameters.id, search: fromText(text) })), signal);
 
   function update(changed) {
-    const previousID = parameters?.id;
+    const previousID = id;
     parameters = changed;
-    const { id, start } = parameters;
+    [id] = possibleIDs(parameters.id);
     if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
-    list.show([start, parameters.search], (scope) => leaseList(parameters, () => parameters.id, scope));
+    list.show([parameters.start, parameters.search], (scope) => leaseList(parameters, () => id, scope));
     for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = row.leaseID === id;
-    opened.show([id], (scope) => leaseCard(id, scope));
+    opened.show([parameters.id], (scope) => leaseCard(id, Boolean(parameters.id), scope));
     if (id && id !== previousID) reveal();
   }
 

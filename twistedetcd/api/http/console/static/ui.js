@@ -117,8 +117,10 @@ const PAUSE_MS_MAX = 5000, OLD_MS = 5000;
 /**
  * Return an element that shows render(await load()), and reloads whenever version() changes, after an error, or on reload().
  *
- * redraw() renders the same data again.  After a load it pauses for `backoff` times as long as that took, so an
- * open tab costs the member little.  The pause has a limit, because a slow load may only have waited for a leader.
+ * redraw() renders the same data again, and replace(data) renders data that is newer than any load in flight.
+ *
+ * After a load it pauses for `backoff` times as long as that took, so an open tab costs the member little.
+ * The pause has a limit, because a slow load may only have waited for a leader.
  *
  * Content that follows a version() says how old it is once it has not been current for a while.  It was current when
  * it arrived, or at its `asOf` time, and stays so while a member with a leader reports that version() is the same.
@@ -140,6 +142,10 @@ export function live(signal, { load, render, version, backoff = 10, denied }) {
     [currentAt, ageNote] = [null, ""];
     [shown, content] = [null, () => h(".empty", "Loading…")];
     element.redraw();
+  };
+  element.replace = (data) => {
+    [loaded, due, reloads] = [undefined, 0, reloads + 1];
+    show(JSON.stringify(data), () => render(data));
   };
 
   function show(identity, build) {

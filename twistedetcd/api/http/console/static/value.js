@@ -1,6 +1,6 @@
 // Viewing, editing and deleting one key.  Every write is a compare-and-swap.
 
-import { call, compareAndSwap, revision } from "./api.js";
+import { call, compareAndSwap, ownWrites, revision } from "./api.js";
 import { diff } from "./diff.js";
 import { fromBase64, fromHex, fromText, hexID, label, size, toHex, toJSON, toText } from "./format.js";
 import { isSame } from "./plan.js";
@@ -188,13 +188,17 @@ export function valueCard(key, rev, signal) {
       h(".head", title, !rev && [button("Edit", () => editDialog(key, record)), button("Delete", () => deleteDialog(record))]),
       h(".body", h(".toolbar", h(".muted.grow",
         `${size(data.length)} · version ${version} · created at revision ${created}, modified at ${modified}`,
-        lease && [" · ", h("a", { href: link("leases", { id: lease }) }, `lease ${hexID(lease)}`)]),
+        lease && [" · ", h("a", { href: link("leases", { id: hexID(lease) }) }, `lease ${hexID(lease)}`)]),
       h(".segments", tabs)), text),
     ];
   }
   const load = async () => ({ record: await read(key, rev, signal) });
   const denied = "Your roles do not allow reading this key.";
   const view = live(signal, { version: () => rev ?? revision(), load, render, denied });
+  // Otherwise, Edit would open the earlier record until the next load, and Save would conflict with the user's own write.
+  ownWrites.addEventListener("records", ({ detail }) => {
+    if (!rev && detail.has(btoa(key))) view.replace({ record: detail.get(btoa(key)) });
+  }, { signal });
   const card = h("section.card.opened", { tabIndex: -1, ariaLabel: "Details", reveal }, view);
   return card;
 }
