@@ -3,6 +3,8 @@
 import base64
 import os
 import shutil
+import subprocess
+import sys
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
@@ -96,6 +98,24 @@ class BrowserCase(SynchronousTestCase):
             scenario()
             self.assertEqual([], self.problems, scenario.__name__)
 
+    def run_command(self, line, status=0):
+        """Run a line in an operator's shell, in the directory of the downloads, and return its output."""
+        environment = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "ETCDCTL_ENDPOINTS": self.endpoint,
+        }
+        done = subprocess.run(
+            line,
+            shell=True,
+            capture_output=True,
+            text=True,
+            cwd=self.members.home,
+            env=environment,
+            check=False,
+        )
+        self.assertEqual(status, done.returncode, done.stdout + done.stderr)
+        return done.stdout + done.stderr
+
     def log_in(self, user, password="secret"):
         self.page.get_by_label("User").fill(user)
         self.page.get_by_label("Password").fill(password)
@@ -177,6 +197,33 @@ class WriteSteps:
 
         self.page.unroute_all()
         self.page.route(TXN, intercept)
+
+    def stop_in_write(self, number, confirmation):
+        """Confirm a plan, press Stop while one of its transactions is held, and return its body."""
+        held = []
+        self.intercept_write(number, lambda route: held.append(route.request.post_data))
+        self.press(confirmation)
+        while not held:
+            self.page.wait_for_timeout(20)
+        self.press("Stop")
+        self.expect_dialog("with an unknown outcome")
+        return held[0]
+
+    def deliver(self, request):
+        response = self.page.request.post(f"http://{self.endpoint}/v3/kv/txn", data=request)
+        self.assertTrue(response.json()["succeeded"])
+
+    def download_unwritten_keys(self):
+        """Return the command that the dialog shows for the file."""
+        with self.page.expect_download() as download:
+            self.press("Download unwritten keys")
+        download.value.save_as(self.members.home / download.value.suggested_filename)
+        return self.dialog.locator("pre", has_text="twistedetcdctl").inner_text()
+
+    def preview_revert(self, under, revision):
+        self.visit(f"keys?prefix={under}&rev={revision}")
+        expect(self.page.locator(".crumbs")).to_contain_text(under.strip("/"))
+        self.click("Revert prefix")
 
     def preview_deletion(self, under):
         self.visit(f"keys?prefix={under}")

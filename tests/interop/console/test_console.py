@@ -1,7 +1,6 @@
 """The web console in Chromium, against three members with users."""
 
 import base64
-import os
 import subprocess
 import sys
 import threading
@@ -10,7 +9,15 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 from tests.interop.clusters import Members
-from tests.interop.console.case import DESKTOP, PHONE, BasicAuthProxy, BrowserCase, SingleMemberCase, expect
+from tests.interop.console.case import (
+    DESKTOP,
+    PHONE,
+    BasicAuthProxy,
+    BrowserCase,
+    SingleMemberCase,
+    WriteSteps,
+    expect,
+)
 from tests.interop.servers import wait_until
 from tests.tiers import LONG, if_long
 from twistedetcd import __version__, sync
@@ -643,7 +650,7 @@ class UndoAllTests(SingleMemberCase):
         expected = self.fill("/closed/", 130)
         revision = self.client.put("/other", "")
         self.delete_prefix("/closed/", 130)
-        self.expect_text(f"revert to revision {revision} later")
+        self.expect_text(f"revert to revision {revision} until the next compaction")
         self.click("Close")
         slider = self.page.get_by_role("slider")
         expect(slider).to_have_attribute("max", str(revision + 2))
@@ -726,15 +733,9 @@ class RestoredInteractionTests(InteractionTests):
         return endpoint
 
 
-class FullStoreTests(SingleMemberCase):
+class FullStoreTests(WriteSteps, SingleMemberCase):
     @if_long
     def test_undo_that_meets_the_quota_offers_the_unwritten_keys_and_a_command_that_restores_them(self):
-        def run(line):
-            path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-            environment = {"PATH": path, "ETCDCTL_ENDPOINTS": self.endpoint}
-            return subprocess.check_output(line, shell=True, text=True, cwd=directory, env=environment)
-
-        directory = Path(self.mktemp()).absolute()
         self.transact(put("/q/it's/a", "1"), put("/q/it's/b", "2"), put("/q/item", "unrelated"))
         expected = self.values("/q/")
         mistake = self.transact(delete("/q/it's/a"), delete("/q/it's/b"))
@@ -743,12 +744,10 @@ class FullStoreTests(SingleMemberCase):
         self.visit("keys?prefix=/q/")
         self.history_row(mistake).get_by_role("button", name="Undo").click()
         self.click("Revert 2 keys")
-        with self.page.expect_download() as download:
-            self.click("Download unwritten keys")
-        download.value.save_as(directory / download.value.suggested_filename)
+        command = self.download_unwritten_keys()
         self.screenshot("unwritten")
-        run(f"twistedetcdctl compaction {mistake} && twistedetcdctl alarm disarm")
-        run(run(self.dialog.locator("pre").inner_text()).splitlines()[-1])
+        self.run_command(f"twistedetcdctl compaction {mistake} && twistedetcdctl alarm disarm")
+        self.run_command(self.run_command(command).splitlines()[-1])
         self.assertEqual(expected, self.values("/q/"))
 
 

@@ -230,7 +230,8 @@ class OutcomeTests(StatementCase):
         """Undo all offers the keys of a transaction that arrives before its own writes, or after them."""
         for under, arrives_first in (("/before/", True), ("/after/", False)):
             expected = self.fill(under, 300)
-            request = self.stop_in_second_transaction(under)
+            self.preview_deletion(under)
+            request = self.stop_in_write(2, "Delete 300 keys")
             self.press("Undo all…")
             self.expect_dialog("128 to restore", "128 keys may still be deleted")
             if arrives_first:
@@ -248,21 +249,6 @@ class OutcomeTests(StatementCase):
             expect(self.dialog.locator(".notice.good")).to_have_text("Reverted 128 keys.")
             self.press("Close")
             self.assertEqual(expected, self.read(under))
-
-    def stop_in_second_transaction(self, under):
-        """Return the body of the transaction that was held."""
-        held = []
-        self.preview_deletion(under)
-        self.intercept_write(2, lambda route: held.append(route.request.post_data))
-        self.press("Delete 300 keys")
-        self.expect_dialog("Writing transaction 2 of 3")
-        self.press("Stop")
-        self.expect_dialog("128 keys with an unknown outcome")
-        return held[0]
-
-    def deliver(self, request):
-        response = self.page.request.post(f"http://{self.endpoint}/v3/kv/txn", data=request)
-        self.assertTrue(response.json()["succeeded"])
 
     def recreated_keys(self):
         """Keys that came and went since the preview are found without a call for each key."""

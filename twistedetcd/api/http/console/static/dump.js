@@ -1,6 +1,6 @@
 // Downloading a prefix in the format of `twistedetcdctl dump`.
 
-import { pages, rangeOf, state } from "./api.js";
+import { pages, rangeOf, session, state } from "./api.js";
 import { count, decodeUTF8, escapeBytes, fromBase64, hexID, label } from "./format.js";
 import { button, dialog, fill, h, keysNotice, notice } from "./ui.js";
 
@@ -14,10 +14,10 @@ function bytesField(name, base64) {
 
 const keyLine = ({ key, value, lease }) => line({ ...bytesField("key", key), ...bytesField("value", value), lease: lease && hexID(lease) });
 
-function save(name, range, revision, parts, signal) {
+function save(name, range, fields, parts, signal) {
   const header = line({
     format: "twistedetcd-dump", version: 1, ...bytesField("key", range.key), ...bytesField("range_end", range.range_end),
-    match: null, revision, cluster_id: hexID(state.overview.header.cluster_id),
+    match: null, cluster_id: hexID(state.overview.header.cluster_id), ...fields,
   });
   const href = URL.createObjectURL(new Blob([header, ...parts, line({ end: true })], { type: "application/jsonl" }));
   signal.addEventListener("abort", () => URL.revokeObjectURL(href));
@@ -25,25 +25,32 @@ function save(name, range, revision, parts, signal) {
 }
 
 /** Say how to write the keys of a dump, and that the `leased` records among them may be skipped. */
-function loadInstructions(purpose, name, prefix, leased) {
+function loadInstructions(name, prefix, leased, flags = []) {
   const escaped = escapeBytes(prefix, /[^ -&(-[\]-~]/g, "\\x"); // all but printable ASCII without ' and \
   const word = escaped === prefix ? `'${prefix}'` : `$'${escaped}'`;
+  const words = ["twistedetcdctl revert --prefix --keep-extra", ...flags, `--to-dump=${name}`, prefix.startsWith("-") && "--", word];
   return [
     keysNotice("warn", leased, 'with a lease will not load into another cluster, or after the lease has expired. To load such a key permanently, remove its "lease" field.'),
-    h("p", `To ${purpose} that file, run this with your connection flags. It shows its plan first, and deletes nothing.`),
-    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}${word}`),
+    h("p", `To load that file, run this with your connection flags${session.get().user ? " and --user" : ""}. It shows its plan first, and deletes nothing.`),
+    h("pre.value", words.filter(Boolean).join(" ")),
   ];
 }
 
-/** Offer the puts that a revert has yet to make, in key order, as a dump: making space may compact their history. */
-export function unwrittenKeysDownload(puts, revision, signal) {
+/**
+ * Offer the puts among the writes that a revert has yet to make, as a dump: making space may compact their history.
+ *
+ * The puts are in key order, and have the values of `revision`.  Like Finish, the command spares a key that was modified after `plannedAt`.
+ */
+export function unwrittenKeysDownload(writes, { revision, plannedAt, includeLeased }, signal) {
+  const puts = writes.filter(({ after }) => after), deletions = writes.length - puts.length;
   const first = atob(puts[0].key), last = atob(puts.at(-1).key), name = `unwritten-keys-${revision}-${Date.now()}.jsonl`;
   let [prefix] = first.match(/^[ -&(-~]*/); // what a shell takes literally between single quotes
   while (!last.startsWith(prefix)) prefix = prefix.slice(0, -1);
   const lines = () => puts.map(({ key, after }) => keyLine({ ...after, key }));
   return [
-    h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), Number(revision), lines(), signal))),
-    loadInstructions("finish from", name, prefix, puts.filter(({ after }) => after.lease)),
+    h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), { revision: Number(revision), unwritten: true }, lines(), signal))),
+    deletions && h("p", h("strong", `The file cannot finish the plan's deletions: up to ${count(deletions, "extra key")} would stay.`)),
+    loadInstructions(name, prefix, puts.filter(({ after }) => after.lease), [`--unchanged-since=${plannedAt}`, includeLeased && "--include-leased"]),
   ];
 }
 
@@ -58,10 +65,10 @@ async function download(prefix, wanted, onProgress, signal) {
     onProgress(keys);
   }
   const name = `${prefix.match(/\w+/g)?.join("-").slice(0, 60) ?? "keys"}-${revision}.jsonl`;
-  save(name, range, revision, parts, signal);
+  save(name, range, { revision }, parts, signal);
   return [
     notice("good", `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`),
-    loadInstructions("load", name, prefix, leased),
+    loadInstructions(name, prefix, leased),
   ];
 }
 

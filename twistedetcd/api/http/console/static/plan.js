@@ -12,6 +12,9 @@ export const sizeOf = (key, record) => 2 * decodedLength(key) + decodedLength(re
 /** Return whether two records have the same value and lease, or are both absent. */
 export const isSame = (one, other) => (one && other ? (one.value ?? "") === (other.value ?? "") && one.lease === other.lease : !one && !other);
 
+/** Return whether a record shows that a write's unanswered transaction has arrived.  If a repetition was applied, only a new key does. */
+export const hasArrived = ({ after, revision }, record) => isSame(record, after) && (!revision || Number(record.create_revision) > revision);
+
 /**
  * Sort the keys that differ between `now` and `target`, both Maps of records by key, into lists of writes.
  *
@@ -65,6 +68,12 @@ export function inBatches({ deletes, puts }) {
  */
 export class Execution {
   #writeByKey = new Map();
+  /**
+   * For each key, how many transactions that only create keys got no response, and are not known to have arrived.
+   *
+   * A repetition defeats any other transaction for good.  One that requires absent keys succeeds again once they are deleted.
+   */
+  #lateCreationsByKey = new Map();
   /** A revision shortly before the first write. */
   startRevision;
   /** The writes that another client had replaced at the last review(). */
@@ -80,10 +89,15 @@ export class Execution {
     return writes.sort((one, other) => (atob(one.key) < atob(other.key) ? -1 : 1));
   }
 
-  /** Count the unconfirmed writes as written if the records `now`, read by `revision`, show their effect. */
+  /** Return the applied writes that an unanswered transaction can make again, after their keys are deleted. */
+  listRepeatable() {
+    return this.list("written").filter(({ key }) => this.#lateCreationsByKey.get(key));
+  }
+
+  /** Count the writes of unanswered transactions as written if the records `now`, read at `revision`, show their effect. */
   confirm(now, revision) {
-    for (const write of this.list("unconfirmed")) {
-      if (isSame(now.get(write.key), write.after)) this.#setWritten(write, now.get(write.key), revision);
+    for (const write of [...this.list("unconfirmed"), ...this.listRepeatable()]) {
+      if (hasArrived(write, now.get(write.key))) this.#setWritten(write, now.get(write.key), revision);
     }
   }
 
@@ -118,6 +132,7 @@ export class Execution {
     } catch (error) {
       if (error.isOutcomeUnknown) {
         for (const write of batch) this.#set(write, "unconfirmed");
+        if (!batch.some(({ before }) => before)) for (const { key } of batch) this.#countLateCreation(key, 1);
         throw error;
       }
       const isExpired = /lease not found/.test(error.message);
@@ -159,8 +174,13 @@ export class Execution {
     this.#writeByKey.set(write.key, { ...write, outcome });
   }
 
+  #countLateCreation(key, change) {
+    this.#lateCreationsByKey.set(key, Math.max(0, (this.#lateCreationsByKey.get(key) ?? 0) + change));
+  }
+
   /** A deletion leaves no record, so the revision at which it was noticed stands in for its own. */
   #setWritten(write, record, noticedAt) {
+    this.#countLateCreation(write.key, -1);
     this.#set({ ...write, revision: Number(record?.mod_revision ?? noticedAt) }, "written");
   }
 }

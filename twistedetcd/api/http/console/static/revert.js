@@ -1,12 +1,12 @@
 // The dialogs that preview and run a revert, an undo or the deletion of a prefix.
 
-import { call } from "./api.js";
+import { call, isRetained } from "./api.js";
 import { diff } from "./diff.js";
 import { unwrittenKeysDownload } from "./dump.js";
 import { count, hexID, label, number, time } from "./format.js";
-import { Execution, inBatches, isSame, makePlan } from "./plan.js";
+import { Execution, hasArrived, inBatches, makePlan } from "./plan.js";
 import { readAgain, readCurrent, readRange, readUndo, readUndoOfPlan } from "./states.js";
-import { badge, bar, button, checkbox, dialog, empty, fill, form, h, keysNotice, listed, nameLine, notice, scrollable } from "./ui.js";
+import { badge, bar, button, checkbox, dialog, empty, fill, form, h, keysNotice, listed, live, nameLine, notice, scrollable } from "./ui.js";
 
 const DIFFS_MAX = 50;
 /** How long Stop waits for the transaction in flight, whose outcome would otherwise be unknown. */
@@ -22,10 +22,10 @@ const skipped = ({ leased, conflicts, expired, failed = [] }) => [
 
 /** Say what has become of the writes of a transaction that got no response, given the records `now`. */
 function lateNotices({ late = [], now }) {
-  const done = late.some(({ after }) => after) ? "written" : "deleted", hasArrived = ({ key, after }) => isSame(now.get(key), after);
+  const done = late.some(({ after }) => after) ? "written" : "deleted", isHere = (write) => hasArrived(write, now.get(write.key));
   return [
-    keysNotice("warn", late.filter(hasArrived), `${done} meanwhile by the transaction that got no response.`),
-    keysNotice("warn", late.filter((write) => !hasArrived(write)), `may still be ${done} by the transaction that got no response.`),
+    keysNotice("warn", late.filter(isHere), `${done} meanwhile by the transaction that got no response.`),
+    keysNotice("warn", late.filter((write) => !isHere(write)), `may still be ${done} by the transaction that got no response.`),
   ];
 }
 
@@ -38,7 +38,7 @@ function plannedWrite(write) {
   return h(".change", h(".toolbar", kindOf(write), nameLine(write), lease), diff(before, after));
 }
 
-function preview(plan, revision, signal) {
+function preview(plan, origin, signal) {
   const { deletes, puts } = plan, restored = puts.filter((one) => !one.before).length, transactions = inBatches(plan).length;
   const totals = [[deletes.length, "delete"], [puts.length - restored, "change"], [restored, "restore"]];
   return [
@@ -49,7 +49,7 @@ function preview(plan, revision, signal) {
     transactions > 1 && notice("warn", `This needs ${transactions} transactions, so clients can see it partly done.`,
       // A page that dies cannot offer the download any more, and could not remove a file that it had saved unasked.
       puts.length > 0 && h("details", h("summary", "Save the keys first: if this page closes midway, a compaction can destroy the rest"),
-        unwrittenKeysDownload(puts, revision, signal))),
+        unwrittenKeysDownload([...deletes, ...puts], origin, signal))),
     keysNotice("warn", plan.reattached, "will get its old lease back, although the client may have released it."),
     skipped(plan),
   ];
@@ -61,19 +61,28 @@ async function describeTarget(revision, signal) {
 }
 
 /** Say what became of each key of an execution that `error` has stopped. */
-function stoppedReport(execution, error, { done, revision }, signal) {
+function stoppedReport(execution, error, done, origin, signal) {
   const unconfirmed = execution.list("unconfirmed"), unwritten = execution.list("puts");
-  const endangered = execution.list("puts", "unconfirmed").filter(({ after }) => after);
+  const left = execution.list("deletes", "puts", "unconfirmed");
   const extent = count(execution.list("written").length, unconfirmed.length ? "confirmed key" : "key");
   return [
     notice("bad", `${error.message} Stopped after ${extent}. Finish checks the keys again, and writes only what is left.`),
     keysNotice("warn", unconfirmed, `with an unknown outcome: may have been ${done.toLowerCase()}, or may still be.`),
     keysNotice("warn", execution.list("deletes"), "not deleted."),
     keysNotice("warn", unwritten, "not restored."),
-    endangered.length && notice("warn", "If you cannot finish now, download the keys before you close this dialog, because a compaction can destroy their history.",
-      unwrittenKeysDownload(endangered, revision, signal)),
+    left.some(({ after }) => after) && notice("warn", "If you cannot finish now, download the keys before you close this dialog, because a compaction can destroy their history.",
+      unwrittenKeysDownload(left, origin, signal)),
   ];
 }
+
+/** Say how to reverse a plan that began after a revision.  The text follows the compactions while it is shown. */
+const undoHint = (startRevision, signal) => live(signal, {
+  version: () => isRetained(startRevision),
+  load: () => ({ canRevert: isRetained(startRevision) }),
+  render: ({ canRevert }) => (canRevert
+    ? h("p", `Undo in the history reverses only one transaction. To reverse all of them, use Undo all now, or revert to revision ${startRevision} until the next compaction.`)
+    : notice("warn", "The earlier values have been compacted. Undo all is the only way back, and only until you close this dialog.")),
+});
 
 /**
  * Preview the plan for the states that read(signal) returns, and run it when it is confirmed.
@@ -84,11 +93,16 @@ function stoppedReport(execution, error, { done, revision }, signal) {
 function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate }) {
   dialog(title, ({ close, signal, keepOpenWhile, onEscape }) => {
     const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
-    function finish(content, actions) {
-      const closeButton = h("button", "Close");
-      fill(body, form(content, [closeButton, actions], close));
-      closeButton.focus();
+    const originOf = (states, includeLeased) => ({ revision, plannedAt: states.revision, includeLeased });
+
+    /** Show a form from its headline on.  If it scrolls, no button gets the focus, because Space would press it unseen. */
+    function show(content, actions, submit) {
+      fill(body, form(content, actions, submit));
+      const frame = body.parentElement;
+      (frame.scrollHeight > frame.clientHeight ? Object.assign(frame.firstChild, { tabIndex: -1 }) : actions[0]).focus();
+      frame.scrollTop = 0;
     }
+    const finish = (content, actions) => show(content, [h("button", "Close"), actions], close);
 
     /** Make the writes that are left, and return the states after them, or the error that stopped them. */
     async function run(execution, shown, includeLeased) {
@@ -122,19 +136,18 @@ function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate 
       const others = [
         ...skipped(Object.fromEntries(["leased", "conflicts", "expired", "failed"].map((name) => [name, execution.list(name)]))),
         keysNotice("warn", execution.overwritten, `${done.toLowerCase()}, but then modified by a later write.`),
+        keysNotice("warn", execution.listRepeatable(), "may return after a deletion, because the transaction that got no response can still arrive."),
         ...lateNotices(states),
       ];
       const isClean = !error && !others.some(Boolean);
-      keepOpenWhile(() => !isClean);
-      const outcome = error ? stoppedReport(execution, error, { done, revision }, signal)
+      const outcome = error ? stoppedReport(execution, error, done, originOf(shown, includeLeased), signal)
         : notice(isClean ? "good" : "warn", `${done} ${count(written.length, "key")}.`);
       // A refused batch is halved, so even a single batch can become several revisions.
       const isSplit = written.some((write) => write.revision !== written[0].revision);
       // Undoing an Undo all would destroy the keys that it has rescued.
       const canUndo = !closeOutcome && (error ? execution.list("written", "unconfirmed").length > 0 : isSplit);
-      const undoHint = canUndo && h("p", "Undo in the history reverses only one transaction. ",
-        `To reverse all of them, use Undo all now, or revert to revision ${execution.startRevision} later.`);
-      finish([outcome, others, undoHint], [
+      keepOpenWhile(() => !isClean || (canUndo && !isRetained(execution.startRevision)));
+      finish([outcome, others, canUndo && undoHint(execution.startRevision, signal)], [
         canUndo && button("Undo all…", () => undoAllDialog(title, execution, close)),
         !error && states.late?.length && button(`Undo ${count(states.late.length, "more key")}…`, () => undoLate(states.late, close), ".primary"),
         error && button("Finish", () => execute(execution, shown, includeLeased), ".primary"),
@@ -158,9 +171,8 @@ function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate 
       const cancel = button(total ? "Cancel" : "Close", close);
       const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
       const submit = () => total && execute(new Execution(plan), states, includeLeased);
-      const content = [target && h("p.muted", target), preview(plan, revision, signal), partial, lateNotices(states), detached, toggle];
-      fill(body, form(content, [cancel, detach, confirm], submit));
-      cancel.focus();
+      const content = [target && h("p.muted", target), preview(plan, originOf(states, includeLeased), signal), partial, lateNotices(states), detached, toggle];
+      show(content, [cancel, detach, confirm], submit);
     }
 
     Promise.all([read(signal), revision && describeTarget(revision, signal)])

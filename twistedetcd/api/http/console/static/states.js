@@ -1,6 +1,6 @@
 // Reads the states that makePlan() compares, for a revert, an undo or a deletion.
 //
-// States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read by `revision`.
+// States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read at `revision`.
 
 import { call, mayHideKeys, pages, rangeOf } from "./api.js";
 import { fromBase64, int } from "./format.js";
@@ -53,15 +53,15 @@ export async function readRange(key, isPrefix, to, signal) {
   return { target, now, leases: await existingLeases(target, signal), range, command, prefix: btoa(key), revision, unchangedSince: revision };
 }
 
-/** Return a Map of the records of some keys at a revision, and the store's revision at the last read. */
-async function readKeys(keys, revision, signal) {
+/** Return a Map of the records of some keys, all at one revision, and that revision: `wanted`, or else the current one. */
+async function readKeys(keys, wanted, signal) {
   const records = new Map();
-  let latest;
+  let revision = wanted;
   for (let at = 0, limit = 64, bytes = 0; at < keys.length; ) {
     const success = keys.slice(at, at + limit).map((key) => ({ request_range: { key, revision } }));
     try {
       const { header, responses } = await call("kv/txn", { success }, signal);
-      latest = Number(header.revision);
+      revision ||= Number(header.revision);
       for (const record of responses.flatMap((response) => response.response_range.kvs ?? [])) {
         records.set(record.key, record);
         bytes += sizeOf(record.key, record);
@@ -73,7 +73,7 @@ async function readKeys(keys, revision, signal) {
     }
     checkSize(0, bytes, "twistedetcdctl undo");
   }
-  return { records, revision: latest };
+  return { records, revision };
 }
 
 /** Find the keys that a revision put and deleted.  A watch would list them, but proxies often buffer its response. */
@@ -184,7 +184,7 @@ export async function readUndo(revision, signal) {
  * Read the keys that an Execution has written, or may have: all of them, or those of the writes `only`.
  *
  * The target is the records that the plan replaced, so it needs no history and leaves other clients' writes alone.
- * `late` lists the writes whose transaction got no response and may still arrive.  They are not among the `keys`.
+ * `late` lists the writes whose transaction got no response and may still arrive.  Only those that Finish has repeated are among the `keys`.
  */
 export async function readUndoOfPlan(execution, only, signal) {
   const wanted = new Set((only ?? execution.list("written", "unconfirmed")).map(({ key }) => key));
@@ -201,7 +201,8 @@ export async function readUndoOfPlan(execution, only, signal) {
   const deletedAt = new Map(missing.filter(({ after }) => !after).map((write) => [write.key, write.revision]));
   const deletedSince = new Set([...put, ...(await deletedAgain(deletedAt, "", signal))]);
   const leases = await existingLeases(target, signal);
-  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, late: sent.filter(isLate) };
+  const late = [...sent.filter(isLate), ...execution.listRepeatable()];
+  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, late };
 }
 
 /** Return the states that a preview showed, with the current records. */
