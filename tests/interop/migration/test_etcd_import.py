@@ -129,6 +129,8 @@ class EtcdImportTests(SynchronousTestCase):
         self.etcd.stop()
         self.etcd.start("--backend-batch-interval=1h")
         self.etcd.call("/etcdserverpb.KV/Put", PutRequest(key=b"late", value=b"only in the WAL"))
+        # A single member of etcd 3.5.1 can respond before it has saved the entry, but not the one before it.
+        self.etcd.call("/etcdserverpb.KV/Put", PutRequest(key=b"later"))
         self.etcd.stop(signal.SIGKILL)
         saved = self.etcd.directory / "saved"
         run(script("twistedetcdutl"), "export", str(saved), f"--data-dir={self.etcd.data}")
