@@ -176,7 +176,7 @@ def _benchmark(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
     with tempfile.TemporaryDirectory(dir=options.directory) as name:
         machine = host_info(Path(name))
     setup = {"keys": dataset.keys, "value_bytes": [sizes[0], sizes[-1]], "write_rate": options.write_rate}
-    setup |= {"backend": options.backend, "memory_bytes": options.memory}
+    setup |= {"backend": options.backend, "memory_limit_bytes": options.memory}
     setup |= {"tools": [settings.ctl.name, settings.utl.name], "disk_bytes_max": settings.disk_bytes_max}
     print("; ".join(f"{name}: {value}" for name, value in (setup | machine).items()), end="\n\n", flush=True)
 
