@@ -297,8 +297,8 @@ class ConsoleTests(BrowserCase):
         with self.client.lease(600) as lease:
             self.client.put("/workers/1", "up", lease.id)
             self.click("Leases", "link")
-            self.click(f"{lease.id:x}", "link")
-            expect(self.rows).to_have_text([f"{lease.id:x}", "/workers/1"])
+            self.click(f"{lease.id:016x}", "link")
+            expect(self.rows).to_have_text([f"{lease.id:016x}", "/workers/1"])
             expect(self.page.locator(".lease")).to_contain_text("/workers/1")
             self.screenshot("leases")
 

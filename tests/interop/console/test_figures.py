@@ -178,7 +178,7 @@ class PausedLeaderTests(FollowerCase):
         details = self.page.get_by_role("region", name="Details")
         self.visit("leases")
         self.expect_text("No leases")
-        self.visit(f"leases?id={grant_lease(self.server, 25):x}")
+        self.visit(f"leases?id={grant_lease(self.server, 25)}")
         expect(details).to_contain_text("of 25 s left")
         self.members.pause(self.leader)
         self.page.wait_for_timeout(15_000)

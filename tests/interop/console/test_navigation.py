@@ -32,7 +32,7 @@ class NavigationTests(SingleMemberCase):
         wanted = self.lease_ids[-1]
         for text in (f" {wanted:016x} ", str(wanted)):
             self.page.get_by_role("searchbox").fill(text)
-            expect(self.rows).to_have_text([f"{wanted:x}"])
+            expect(self.rows).to_have_text([f"{wanted:016x}"])
             self.page.get_by_role("searchbox").fill("no such ID")
             self.expect_text("No matching lease")
         self.page.get_by_role("searchbox").fill("")
@@ -48,7 +48,7 @@ class NavigationTests(SingleMemberCase):
         row.hover()
         before = row.evaluate(place)
         row.click()
-        expect(self.page.get_by_role("heading", name=f"Lease {self.lease_ids[19]:x}")).to_be_in_viewport()
+        expect(self.page.get_by_role("heading", name=f"Lease {self.lease_ids[19]:016x}")).to_be_in_viewport()
         expect(row).to_have_attribute("aria-current", "true")
         self.assertGreater(row.evaluate("(row) => row.closest('.rows').scrollTop"), 0)
         self.assertAlmostEqual(before, row.evaluate(place), delta=1)

@@ -48,13 +48,15 @@ class ViewTests(WriteSteps, SingleMemberCase):
         self.screenshot("older-page")
 
     def printed_lease_id(self):
-        """An ID is hexadecimal, even if it has no letter.  Only one that is too long for that is decimal."""
-        for lease_id in (10, 0x10, -0xDEF, 2**62):
+        """An address has a decimal ID, or the padded hexadecimal ID that the page prints."""
+        for lease_id in (10, 0x10, -0xDEF, 2**62, 10**15):
             grant_lease(self.members["m1"], 600, lease_id)
-        for text, printed in (("10", "10"), ("a", "a"), ("-def", "-def"), (2**62, f"{2**62:x}")):
-            self.visit(f"leases?id={text}")
-            expect(self.page.locator(".opened h2")).to_have_text(f"Lease {printed}")
-            expect(self.page.locator("a.lease[aria-current=true] .name")).to_have_text(printed)
+        for form in ("d", "016x"):
+            for lease_id in (10, 0x10, -0xDEF, 2**62, 10**15):
+                printed = f"{lease_id:016x}"
+                self.visit(f"leases?id={lease_id:{form}}")
+                expect(self.page.locator(".opened h2")).to_have_text(f"Lease {printed}")
+                expect(self.page.locator("a.lease[aria-current=true] .name")).to_have_text(printed)
         self.screenshot("lease-id")
         self.visit("leases?id=none")
         self.expect_text("not contain a valid lease ID")

@@ -65,6 +65,9 @@ export const number = (value) => int(value).toLocaleString("en", { maximumFracti
 export const count = (value, noun) => `${number(value)} ${noun}${int(value) === 1 ? "" : "s"}`;
 export const hexID = (id) => BigInt(id ?? 0).toString(16);
 
+/** Format a lease's ID as etcdctl does.  The padding tells it from a decimal ID. */
+export const leaseID = (id) => (BigInt(id) < 0 ? `-${hexID(id).slice(1).padStart(15, "0")}` : hexID(id).padStart(16, "0"));
+
 /** Format a local time so that it can be pasted into the commands, such as "2026-03-01 13:05:00 UTC+1". */
 export function time(ms) {
   if (!ms) return "time unknown";

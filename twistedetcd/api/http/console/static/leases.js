@@ -1,7 +1,7 @@
 // The leases view.
 
 import { call } from "./api.js";
-import { count, fromBase64, fromText, hexID, int, label, number, toText } from "./format.js";
+import { count, fromBase64, fromText, hexID, int, label, leaseID, number, toText } from "./format.js";
 import { bar, empty, fill, h, keyLink, link, live, region, scrollable, searchField } from "./ui.js";
 
 const PAGE = 20;
@@ -15,32 +15,32 @@ function remaining({ TTL, grantedTTL }) {
   return int(TTL) > int(grantedTTL) ? `${number(TTL)} s left` : `${number(TTL)} of ${number(grantedTTL)} s left`;
 }
 
-const normalize = (text) => text.trim().toLowerCase().replace(/^(-?)0x/, "$1");
-
 /** Return the IDs that a text can stand for: first in hexadecimal, as the page and etcdctl print them, and then in decimal, as in JSON. */
-function possibleIDs(text = "") {
-  const [, sign, digits] = normalize(text).match(/^(-?)([0-9a-f]{1,20})$/) ?? [];
+function possibleIDs(text) {
+  const [, sign, digits] = text.match(/^(-?)([0-9a-f]{1,20})$/) ?? [];
   if (!digits) return [];
   const magnitudes = [BigInt(`0x${digits}`), /^\d+$/.test(digits) && BigInt(digits)].filter((one) => one && one < 2n ** 64n);
   return [...new Set(magnitudes.map((one) => String(BigInt.asIntN(64, sign ? -one : one))))];
 }
 
+/** Return the IDs that an address can name: in decimal, as in links, and then as the page prints them.  Only 16 digits can be both. */
+const addressedIDs = (text = "") => possibleIDs(text).filter((id) => id === text || leaseID(id) === text).reverse();
+
 /** Return the ID that the search names, or else all IDs that contain it.  Only the latter needs permission for all leases. */
 async function findIDs(search, signal) {
-  const text = normalize(search);
+  const text = search.trim().toLowerCase().replace(/^(-?)0x/, "$1");
   const named = await Promise.all(possibleIDs(text).map((ID) => call("lease/timetolive", { ID }, signal)));
   const existing = named.filter(({ TTL }) => TTL !== "-1");
   if (existing.length) return existing.map(({ ID }) => ID);
   const { leases = [] } = await call("lease/leases", {}, signal);
-  const printed = (id) => (id.startsWith("-") ? `-${hexID(id).slice(1).padStart(15, "0")}` : hexID(id).padStart(16, "0"));
-  return leases.map(({ ID }) => ID).filter((id) => printed(id).includes(text) || hexID(id).includes(text)).sort();
+  return leases.map(({ ID }) => ID).filter((id) => leaseID(id).includes(text) || hexID(id).includes(text)).sort();
 }
 
 function details(lease) {
   if (lease.TTL === "-1") return empty("This lease has expired or was revoked");
   const keys = (lease.keys ?? []).map((key) => fromBase64(key)).sort();
   return [
-    h(".head", h("h2", "Lease ", h("span.mono", hexID(lease.ID))), h("span.muted", `${count(keys.length, "key")} · ${remaining(lease)}`)),
+    h(".head", h("h2", "Lease ", h("span.mono", leaseID(lease.ID))), h("span.muted", `${count(keys.length, "key")} · ${remaining(lease)}`)),
     h(".body", bar(int(lease.TTL) / int(lease.grantedTTL))),
     keys.slice(0, KEYS_MAX).map((key) => h("a.row", { href: keyLink(key) }, h("span.mono.name", label(key)))),
     keys.length > KEYS_MAX && h(".pager.muted", `… and ${number(keys.length - KEYS_MAX)} more`),
@@ -71,9 +71,9 @@ function leaseList({ start, search = "" }, selected, signal) {
     return { first, total: ids.length, leases: await Promise.all(shown) };
   }
   function row(lease) {
-    const onclick = () => lease.ID === selected() && reveal(); // the URL stays the same, so no update follows
-    return h("a.row.lease", { href: href({ id: hexID(lease.ID) }), leaseID: lease.ID, onclick, ariaCurrent: lease.ID === selected() },
-      h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys));
+    const onclick = () => selected().includes(lease.ID) && reveal(); // the URL stays the same, so no update follows
+    return h("a.row.lease", { href: href({ id: lease.ID }), leaseID: lease.ID, onclick, ariaCurrent: selected().includes(lease.ID) },
+      h("span.mono.name", leaseID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys));
   }
   function render({ first, total, leases }) {
     if (!total && search) return empty("No matching lease", "Search matches IDs. The lease may have expired.");
@@ -89,9 +89,12 @@ function leaseList({ start, search = "" }, selected, signal) {
   return live(signal, { version, load, render, denied: `${advice} Listing leases requires permission for all attached keys.` });
 }
 
-function leaseCard(ID, isRequested, signal) {
-  if (!ID) return h("section.card", empty("Select a lease to see its keys", isRequested && "The address does not contain a valid lease ID."));
-  const load = () => call("lease/timetolive", { ID, keys: true }, signal);
+function leaseCard(ids, isRequested, signal) {
+  if (!ids.length) return h("section.card", empty("Select a lease to see its keys", isRequested && "The address does not contain a valid lease ID: use the decimal ID, or all 16 hexadecimal digits."));
+  async function load() {
+    const leases = await Promise.all(ids.map((ID) => call("lease/timetolive", { ID, keys: true }, signal)));
+    return leases.find(({ TTL }) => TTL !== "-1") ?? leases[0];
+  }
   return h("section.card.opened", { tabIndex: -1, ariaLabel: "Details" }, live(signal, { version, load, render: details, denied }));
 }
 
@@ -102,20 +105,20 @@ function reveal() {
 }
 
 export function leasesView(page, initial, signal) {
-  let parameters, id;
+  let parameters, ids;
   const list = Object.assign(region(".rows", signal), scrollable("Leases")), opened = region(".stack", signal);
   const search = searchField("Search leases", "Search by ID",
     (text) => location.replace(link("leases", { id: parameters.id, search: fromText(text) })), signal);
 
   function update(changed) {
-    const previousID = id;
+    const previousID = parameters?.id;
     parameters = changed;
-    [id] = possibleIDs(parameters.id);
+    ids = addressedIDs(parameters.id);
     if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
-    list.show([parameters.start, parameters.search], (scope) => leaseList(parameters, () => id, scope));
-    for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = row.leaseID === id;
-    opened.show([parameters.id], (scope) => leaseCard(id, Boolean(parameters.id), scope));
-    if (id && id !== previousID) reveal();
+    list.show([parameters.start, parameters.search], (scope) => leaseList(parameters, () => ids, scope));
+    for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = ids.includes(row.leaseID);
+    opened.show([parameters.id], (scope) => leaseCard(ids, Boolean(parameters.id), scope));
+    if (ids.length && parameters.id !== previousID) reveal();
   }
 
   fill(page, h(".split", h("section.card", h(".head", search), list), opened));

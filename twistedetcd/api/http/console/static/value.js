@@ -2,7 +2,7 @@
 
 import { call, compareAndSwap, ownWrites, revision } from "./api.js";
 import { diff } from "./diff.js";
-import { fromBase64, fromHex, fromText, hexID, label, size, toHex, toJSON, toText } from "./format.js";
+import { fromBase64, fromHex, fromText, label, leaseID, size, toHex, toJSON, toText } from "./format.js";
 import { isSame } from "./plan.js";
 import { button, dialog, empty, field, fill, h, keyLink, link, live, notice, patch, scrollable } from "./ui.js";
 
@@ -29,8 +29,8 @@ function jsonProblem(text) {
 /** Say what overwriting the record `current` does about leases, if the edit began with the lease `original`. */
 function leaseWarning(original, current) {
   if (current?.lease === original) return null;
-  if (current?.lease) return `The key is now attached to lease ${hexID(current.lease)}, and will expire with it.`;
-  return `The key is no longer attached to lease ${hexID(original)}. Overwriting stores it without a lease, so it will never expire.`;
+  if (current?.lease) return `The key is now attached to lease ${leaseID(current.lease)}, and will expire with it.`;
+  return `The key is no longer attached to lease ${leaseID(original)}. Overwriting stores it without a lease, so it will never expire.`;
 }
 
 /**
@@ -142,7 +142,7 @@ export function editDialog(key, before) {
 }
 
 function deleteDialog(before) {
-  const leaseNotice = ({ lease }) => lease && notice("warn", `It is attached to lease ${hexID(lease)}, so a running client may rely on it.`);
+  const leaseNotice = ({ lease }) => lease && notice("warn", `It is attached to lease ${leaseID(lease)}, so a running client may rely on it.`);
   writeDialog({
     title: "Delete key", submit: h("button.danger", "Delete"), override: "Delete anyway", busy: "Deleting…", before,
     content: [
@@ -188,7 +188,7 @@ export function valueCard(key, rev, signal) {
       h(".head", title, !rev && [button("Edit", () => editDialog(key, record)), button("Delete", () => deleteDialog(record))]),
       h(".body", h(".toolbar", h(".muted.grow",
         `${size(data.length)} · version ${version} · created at revision ${created}, modified at ${modified}`,
-        lease && [" · ", h("a", { href: link("leases", { id: hexID(lease) }) }, `lease ${hexID(lease)}`)]),
+        lease && [" · ", h("a", { href: link("leases", { id: lease }) }, `lease ${leaseID(lease)}`)]),
       h(".segments", tabs)), text),
     ];
   }
