@@ -25,8 +25,8 @@ SAVE_BOTH_SIDES_ADVICE = (
 )
 """The next step in a member's messages about hashes that differ."""
 FREE_SPACE_ADVICE = (
-    "delete keys (the last one in a separate command, because a compaction keeps the latest deletion), "
-    "compact, and defragment each member"
+    "delete unneeded keys (the last one in a separate command, because a compaction keeps the latest "
+    "deletion), compact, and defragment each member"
 )
 """The steps that free a full store.  A deleted key with a small value takes almost its whole size."""
 

@@ -84,9 +84,9 @@ class MemberRegistry:
         return node_id in self._removed_member_ids
 
     def name_of(self, node_id: int) -> str:
-        """Return a member's name for a message, or its hexadecimal ID if it is unnamed or unknown."""
+        """Return a member's name, if it has one, and its ID for a message.  Names need not be unique."""
         member = self.member(node_id)
-        return member.name if member and member.name else f"{node_id:x}"
+        return f"{member.name} ({node_id:x})" if member and member.name else f"{node_id:x}"
 
     def member(self, node_id: int) -> Member | None:
         """Return the member with this ID, or ``None``."""

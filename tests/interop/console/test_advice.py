@@ -95,6 +95,45 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
 
 
 @if_long
+class FullOfTombstonesTests(BrowserCase):
+    """The keys are so long that their tombstones alone exceed the quota."""
+
+    def start_cluster(self):
+        flags = ["--enable-console", f"--quota-backend-bytes={QUOTA_BYTES}"]
+        self.members = Members(self.mktemp(), ["m1"], flags=flags, tls=False)
+        self.stack.callback(self.members.clean_up)
+        self.members.start()
+        self.endpoint = self.members["m1"].endpoint
+        return self.endpoint
+
+    def compact_and_defragment(self):
+        with sync.connect(self.endpoint) as client:
+            self.run_command(f"twistedetcdctl compact --physical {client.txn([], []).header.revision}")
+        self.run_command("twistedetcdctl defrag")
+
+    def test_steps_of_the_quota_warning_work_when_no_key_can_be_written_or_deleted(self):
+        with sync.connect(self.endpoint) as client, self.assertRaises(NoSpaceError):
+            for numbers in batched(count(), 16, strict=True):
+                client.txn([], [put(f"/full/{number:0994}", "x") for number in numbers])
+        self.run_command("twistedetcdctl del --prefix /full/")
+        self.compact_and_defragment()
+        self.run_command("twistedetcdctl alarm disarm")
+        self.visit("cluster")
+        warnings = self.page.get_by_role("region", name="Warnings")
+        expect(warnings).to_contain_text("If the write fails, first restart each member", timeout=90_000)
+        command = warnings.locator("code").last.inner_text()
+        self.run_command("twistedetcdctl put one more", status=1)
+        self.members.stop("m1")
+        self.members["m1"].replace_in_flags(f"bytes={QUOTA_BYTES}", f"bytes={2 * QUOTA_BYTES}")
+        self.members.start("m1")
+        self.run_command(command)
+        self.run_command("twistedetcdctl put one more")
+        self.compact_and_defragment()
+        with sync.connect(self.endpoint) as client:
+            self.assertLess(client.status().dbSizeInUse, QUOTA_BYTES / 10)
+
+
+@if_long
 class FullQuotaTests(BrowserCase):
     """Three members with authentication.  The values are so short that tombstones nearly fill the quota."""
 
@@ -151,8 +190,8 @@ class FullQuotaTests(BrowserCase):
         self.screenshot("full-without-root")
         self.click("Log out")
         self.log_in("root")
-        expect(self.warnings).to_contain_text(re.compile(r"Member m\d has the alarm NOSPACE"))
-        expect(self.warnings).to_contain_text("delete keys (the last one in a separate command")
+        expect(self.warnings).to_contain_text(re.compile(r"Member m\d \(\w+\) has the alarm NOSPACE"))
+        expect(self.warnings).to_contain_text("delete unneeded keys (the last one in a separate command")
         self.screenshot("full")
         self.ctl("del --prefix /full/")
         self.ctl("del last")
@@ -168,7 +207,7 @@ class FullQuotaTests(BrowserCase):
         self.compact_and_defragment()
         self.run_shown_command()
         expect(self.warnings).not_to_contain_text("NOSPACE")
-        expect(self.warnings).to_contain_text("write or delete one more key", timeout=90_000)
+        expect(self.warnings).to_contain_text("Write or delete an unneeded key", timeout=90_000)
         self.screenshot("tombstones")
         self.ctl("put one more")
         self.compact_and_defragment()

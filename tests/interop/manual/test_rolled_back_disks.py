@@ -138,7 +138,7 @@ class RolledBackDisks(Operator):
         self.members["m1"].call("/etcdserverpb.Maintenance/Alarm", alarm)
         wait_until(lambda: "CORRUPT" in self.warnings(), "the warning of the alarm")
         report = self.run_command(check, status=1)
-        self.assertIn("Member m3 has the alarm CORRUPT", report)
+        self.assertRegex(report, r"Member m3 \(\w+\) has the alarm CORRUPT")
         self.assertRegex(report, r"divergence: This member's data differs from that of m3\. Save")
         self.assertIn('see "The members disagree" in docs/emergencies.md', report)
         for command in (stop, export, save, dump_m1, dump_m3):

@@ -105,6 +105,9 @@ class QuotaWarningTests(SynchronousTestCase):
         self.assertEqual("", self.messages(live=10, history=82))
         self.assertIn("too recent", self.messages(live=10, history=86))
 
+    def test_history_that_a_compaction_frees_needs_no_further_write(self):
+        self.assertNotIn("latest deletion", self.messages(live=10, history=86))
+
     def test_live_data_warns_even_if_history_is_compacted(self):
         self.assertIn("Live data takes 81%", self.messages(live=81, history=0))
 
@@ -159,7 +162,21 @@ class AlarmAdviceTests(SynchronousTestCase):
         member = MemberHarness().start().member
         member.alarms.activate(NOSPACE, member.identity.id)
         [warning] = alarm_warnings(member.alarms, member.cluster)
-        self.assertRegex(warning.message, "delete keys .the last one in a separate.*compact.*defrag.*disarm")
+        self.assertRegex(warning.message, "keys .the last one in a separate.*compact.*defrag.*disarm")
+
+    def test_alarm_gives_the_name_and_the_id_because_names_can_repeat(self):
+        member = MemberHarness().start().member
+        member.alarms.activate(CORRUPT, member.identity.id)
+        [warning] = alarm_warnings(member.alarms, member.cluster)
+        name = member.cluster.member(member.identity.id).name
+        self.assertIn(f"Member {name} ({member.identity.id:x}) has", warning.message)
+
+    def test_alarm_has_the_same_subject_as_in_earlier_releases(self):
+        member = MemberHarness().start().member
+        member.alarms.activate(NOSPACE, member.identity.id)
+        [warning] = alarm_warnings(member.alarms, member.cluster)
+        subject = f"Member {member.identity.id:x} has the alarm NOSPACE, so writes fail."
+        self.assertEqual(subject, warning.subject)
 
 
 class StaleVoterPolicyTests(SynchronousTestCase):

@@ -206,7 +206,7 @@ class SingleMemberTests(WarningScenario):
     def test_alarm(self):
         alarm = {"memberID": self.leader.member_id, "alarm": pb.NOSPACE}
         self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, **alarm), self.leader)
-        self.assert_appears("alarm", f"Member {self.leader.name} has the alarm NOSPACE")
+        self.assert_appears("alarm", f"{self.leader.name} ({self.leader.member_id:x}) has the alarm NOSPACE")
         self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, **alarm), self.leader)
         self.assert_all_clear()
 

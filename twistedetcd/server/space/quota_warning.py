@@ -39,8 +39,16 @@ def quota_warnings(
             "`twistedetcdctl du` helps to find, or raise --quota-backend-bytes.",
         )
     elif used > used_share_max and not awaits_write:
+        alternative = ", or raise --quota-backend-bytes"
         if sparse > history:
             cause, step = f"the unused parts of pages {sparse:.0%}", "Defragment, delete keys"
+        elif usage.needs_new_revision:
+            cause = "a compaction keeps the latest deletion"
+            step = "Write or delete an unneeded key, compact again, and defragment each member"
+            alternative = (
+                ". If the write fails, first restart each member with a higher --quota-backend-bytes, "
+                "and run `twistedetcdctl alarm disarm`"
+            )
         elif is_auto_compacted:
             cause, step = "it is too recent to be compacted", "Shorten --quota-auto-compact"
         elif will_compact:
@@ -52,7 +60,6 @@ def quota_warnings(
         yield MemberWarning(
             WarningKind.QUOTA,
             f"The store takes {used:.0%} {of_quota}, and writes fail when it is full; history takes "
-            f"{history:.0%}, and {cause}. {step}, or raise --quota-backend-bytes. "
-            "A compaction keeps the latest deletion, so write or delete one more key before it.",
+            f"{history:.0%}, and {cause}. {step}{alternative}.",
             delay_seconds=COMPACTION_WAIT_SECONDS if will_compact else 0.0,
         )

@@ -32,6 +32,8 @@ class QuotaUsage(NamedTuple):
     live_bytes: int
     history_bytes: int
     sparse_bytes: int = 0
+    needs_new_revision: bool = False
+    """Whether the history is the tombstones of the current revision, which a compaction has kept."""
 
 
 class Measurement(NamedTuple):
@@ -113,7 +115,9 @@ class UsageEstimator:
         measured_history = int(latest.records.history_bytes * latest.packed_overhead)
         live = min(used, latest.used_bytes - latest.sparse_bytes - measured_history)
         sparse = min(latest.sparse_bytes, used - live)
-        return QuotaUsage(self._storage.quota.bytes_max or 0, live, used - live - sparse, sparse)
+        is_compacted = self._store.compact_revision == self._store.revision
+        is_kept = is_compacted and latest.records.kept_tombstone_bytes > 0
+        return QuotaUsage(self._storage.quota.bytes_max or 0, live, used - live - sparse, sparse, is_kept)
 
     def measure(self, is_urgent: bool = False, is_packed: bool = False) -> Deferred[Measurement]:
         """
