@@ -4,7 +4,7 @@ import re
 from itertools import batched, count
 
 from tests.interop.clusters import Members
-from tests.interop.console.case import NARROW, WIDE, BrowserCase, SingleMemberCase, WriteSteps, expect
+from tests.interop.console.case import NARROW, TXN, WIDE, BrowserCase, SingleMemberCase, WriteSteps, expect
 from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.client.txn import delete, prefix, put
@@ -79,7 +79,7 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.deliver(request)
         self.press("Undo 128 more keys…")
         self.press("Revert 128 keys")
-        expect(self.dialog.locator(".notice.good")).to_have_text("Reverted 128 keys.")
+        self.expect_dialog("Reverted 128 keys.")
         self.press("Close")
         self.assertEqual({}, self.read("/held/"))
 
@@ -92,6 +92,69 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.stop_in_write(1, "Revert 2 keys")
         self.press("Finish")
         expect(self.dialog.locator(".notice.good")).to_have_text("Reverted 2 keys.")
+
+    def stop_revert(self, under):
+        """Stop the revert of a deleted prefix, and return the held transaction and the shown command."""
+        self.fill(under, 400)
+        self.preview_revert(under, self.transact(delete(*prefix(under))) - 1)
+        return self.stop_in_write(2, "Revert 400 keys"), self.download_unwritten_keys()
+
+    def run_and_confirm(self, command):
+        self.run_command(self.run_command(command).splitlines()[-1])
+
+    @if_long
+    def test_undo_all_after_the_command_names_the_keys_that_stay_or_can_return(self):
+        request, command = self.stop_revert("/both/")
+        self.expect_dialog("Undo all does not cover the command's writes")
+        self.run_and_confirm(command)
+        self.press("Undo all…")
+        self.press("Revert 256 keys")
+        self.expect_dialog("Reverted 256 keys", "144 keys not undone", "128 keys may still be written")
+        expect(self.dialog.locator(".notice.good")).to_have_count(0)
+        self.deliver(request)
+        self.press("Undo 128 more keys…")
+        self.press("Revert 128 keys")
+        self.expect_dialog("Reverted 128 keys")
+        self.assertEqual(144, len(self.read("/both/")))
+
+    @if_long
+    def test_command_says_that_it_restores_a_deleted_key_after_a_compaction(self):
+        _, command = self.stop_revert("/gone/")
+        self.expect_dialog("After a compaction, however, it restores keys that they have deleted")
+        self.client.put("/gone/390", "theirs")
+        self.client.delete("/gone/390")
+        self.assertIn("conflict /gone/390", self.run_command(command))
+        self.client.compact(self.client.put("/other", ""))
+        self.run_and_confirm(command)
+        self.assertIn(b"/gone/390", self.read("/gone/"))
+
+    @if_long
+    def test_command_names_the_next_step_on_a_cluster_with_a_lower_revision(self):
+        _, command = self.stop_revert("/lower/")
+        restored = Members(self.mktemp(), ["m1"], tls=False)
+        self.addCleanup(restored.clean_up)
+        restored.start()
+        self.patch(self, "endpoint", restored["m1"].endpoint)
+        self.assertIn("repeat without --unchanged-since", self.run_command(f"{command} 2>&1", status=1))
+        self.run_and_confirm(re.sub(r"--unchanged-since=\d+", "", command))
+        with sync.connect(self.endpoint) as client:
+            self.assertEqual(272, client.range(*prefix("/lower/")).count)
+
+    @if_long
+    def test_undo_all_survives_compactions_between_its_reads(self):
+        def compact(route):
+            self.client.compact(self.client.put("/other", ""))
+            route.continue_()
+
+        expected = self.fill("/reads/", 300)
+        self.preview_deletion("/reads/")
+        self.press("Delete 300 keys")
+        self.expect_dialog("Deleted 300 keys")
+        self.page.route(TXN, compact)
+        self.press("Undo all…")
+        self.press("Revert 300 keys")
+        self.expect_dialog("Reverted 300 keys")
+        self.assertEqual(expected, self.read("/reads/"))
 
 
 @if_long

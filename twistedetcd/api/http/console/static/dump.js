@@ -39,7 +39,7 @@ function loadInstructions(name, prefix, leased, flags = []) {
 /**
  * Offer the puts among the writes that a revert has yet to make, as a dump: making space may compact their history.
  *
- * The puts are in key order, and have the values of `revision`.  Like Finish, the command spares a key that was modified after `plannedAt`.
+ * The puts are in key order, and have the values of `revision`.  The command's conflicts are the writes after `plannedAt`.
  */
 export function unwrittenKeysDownload(writes, { revision, plannedAt, includeLeased }, signal) {
   const puts = writes.filter(({ after }) => after), deletions = writes.length - puts.length;
@@ -51,6 +51,7 @@ export function unwrittenKeysDownload(writes, { revision, plannedAt, includeLeas
     h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), { revision: Number(revision), unwritten: true }, lines(), signal))),
     deletions && h("p", h("strong", `The file cannot finish the plan's deletions: up to ${count(deletions, "extra key")} would stay.`)),
     loadInstructions(name, prefix, puts.filter(({ after }) => after.lease), [`--unchanged-since=${plannedAt}`, includeLeased && "--include-leased"]),
+    h("p", "The command spares keys that other clients have changed since. After a compaction, however, it restores keys that they have deleted. Undo all does not cover the command's writes."),
   ];
 }
 

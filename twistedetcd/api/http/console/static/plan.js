@@ -69,11 +69,12 @@ export function inBatches({ deletes, puts }) {
 export class Execution {
   #writeByKey = new Map();
   /**
-   * For each key, how many transactions that only create keys got no response, and are not known to have arrived.
+   * The keys of the transactions that only create keys, and got no response.
    *
    * A repetition defeats any other transaction for good.  One that requires absent keys succeeds again once they are deleted.
+   * No read proves that it has arrived, because the command for the unwritten keys makes the same writes.
    */
-  #lateCreationsByKey = new Map();
+  #lateCreations = new Set();
   /** A revision shortly before the first write. */
   startRevision;
   /** The writes that another client had replaced at the last review(). */
@@ -91,7 +92,7 @@ export class Execution {
 
   /** Return the applied writes that an unanswered transaction can make again, after their keys are deleted. */
   listRepeatable() {
-    return this.list("written").filter(({ key }) => this.#lateCreationsByKey.get(key));
+    return this.list("written").filter(({ key }) => this.#lateCreations.has(key));
   }
 
   /** Count the writes of unanswered transactions as written if the records `now`, read at `revision`, show their effect. */
@@ -132,7 +133,7 @@ export class Execution {
     } catch (error) {
       if (error.isOutcomeUnknown) {
         for (const write of batch) this.#set(write, "unconfirmed");
-        if (!batch.some(({ before }) => before)) for (const { key } of batch) this.#countLateCreation(key, 1);
+        if (!batch.some(({ before }) => before)) for (const { key } of batch) this.#lateCreations.add(key);
         throw error;
       }
       const isExpired = /lease not found/.test(error.message);
@@ -174,13 +175,8 @@ export class Execution {
     this.#writeByKey.set(write.key, { ...write, outcome });
   }
 
-  #countLateCreation(key, change) {
-    this.#lateCreationsByKey.set(key, Math.max(0, (this.#lateCreationsByKey.get(key) ?? 0) + change));
-  }
-
   /** A deletion leaves no record, so the revision at which it was noticed stands in for its own. */
   #setWritten(write, record, noticedAt) {
-    this.#countLateCreation(write.key, -1);
     this.#set({ ...write, revision: Number(record?.mod_revision ?? noticedAt) }, "written");
   }
 }

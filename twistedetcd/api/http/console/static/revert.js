@@ -3,7 +3,7 @@
 import { call, isRetained } from "./api.js";
 import { diff } from "./diff.js";
 import { unwrittenKeysDownload } from "./dump.js";
-import { count, hexID, label, number, time } from "./format.js";
+import { count, label, leaseID, number, time } from "./format.js";
 import { Execution, hasArrived, inBatches, makePlan } from "./plan.js";
 import { readAgain, readCurrent, readRange, readUndo, readUndoOfPlan } from "./states.js";
 import { badge, bar, button, checkbox, dialog, empty, fill, form, h, keysNotice, listed, live, nameLine, notice, scrollable } from "./ui.js";
@@ -20,12 +20,13 @@ const skipped = ({ leased, conflicts, expired, failed = [] }) => [
   keysNotice("warn", expired, "skipped: the lease has expired."),
 ];
 
-/** Say what has become of the writes of a transaction that got no response, given the records `now`. */
-function lateNotices({ late = [], now }) {
+/** Say what has become of the writes of a transaction that got no response, given the records `now`, and what Undo all leaves. */
+function lateNotices({ late = [], uncovered = [], now }) {
   const done = late.some(({ after }) => after) ? "written" : "deleted", isHere = (write) => hasArrived(write, now.get(write.key));
   return [
     keysNotice("warn", late.filter(isHere), `${done} meanwhile by the transaction that got no response.`),
     keysNotice("warn", late.filter((write) => !isHere(write)), `may still be ${done} by the transaction that got no response.`),
+    keysNotice("warn", uncovered, "not undone: written by a command or another client."),
   ];
 }
 
@@ -34,7 +35,7 @@ const withoutLeases = (states) =>
 
 function plannedWrite(write) {
   const { before, after } = write, isDetached = before?.lease && before.lease !== after?.lease;
-  const lease = isDetached && badge(`${after ? "Loses" : "Has"} lease ${hexID(before.lease)}`, "warn");
+  const lease = isDetached && badge(`${after ? "Loses" : "Has"} lease ${leaseID(before.lease)}`, "warn");
   return h(".change", h(".toolbar", kindOf(write), nameLine(write), lease), diff(before, after));
 }
 
@@ -93,7 +94,7 @@ const undoHint = (startRevision, signal) => live(signal, {
 function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate }) {
   dialog(title, ({ close, signal, keepOpenWhile, onEscape }) => {
     const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
-    const originOf = (states, includeLeased) => ({ revision, plannedAt: states.revision, includeLeased });
+    const originOf = (states, includeLeased) => ({ revision, plannedAt: states.firstRevision ?? states.revision, includeLeased });
 
     /** Show a form from its headline on.  If it scrolls, no button gets the focus, because Space would press it unseen. */
     function show(content, actions, submit) {

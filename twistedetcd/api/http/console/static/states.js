@@ -1,10 +1,10 @@
 // Reads the states that makePlan() compares, for a revert, an undo or a deletion.
 //
-// States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read at `revision`.
+// States cover either a `range` or a list of `keys`, all under `prefix`.  Their records `now` were read by `revision`.
 
 import { call, mayHideKeys, pages, rangeOf } from "./api.js";
 import { fromBase64, int } from "./format.js";
-import { sizeOf } from "./plan.js";
+import { isSame, sizeOf } from "./plan.js";
 
 const KEYS_MAX = 20000, BYTES_MAX = 100e6;
 const PARALLEL_CALLS = 32;
@@ -53,15 +53,16 @@ export async function readRange(key, isPrefix, to, signal) {
   return { target, now, leases: await existingLeases(target, signal), range, command, prefix: btoa(key), revision, unchangedSince: revision };
 }
 
-/** Return a Map of the records of some keys, all at one revision, and that revision: `wanted`, or else the current one. */
-async function readKeys(keys, wanted, signal) {
+/** Return a Map of the records of some keys at a revision, and the store's revisions at the first and the last read. */
+async function readKeys(keys, revision, signal) {
   const records = new Map();
-  let revision = wanted;
+  let firstRevision, latest;
   for (let at = 0, limit = 64, bytes = 0; at < keys.length; ) {
     const success = keys.slice(at, at + limit).map((key) => ({ request_range: { key, revision } }));
     try {
       const { header, responses } = await call("kv/txn", { success }, signal);
-      revision ||= Number(header.revision);
+      latest = Number(header.revision);
+      firstRevision ??= latest;
       for (const record of responses.flatMap((response) => response.response_range.kvs ?? [])) {
         records.set(record.key, record);
         bytes += sizeOf(record.key, record);
@@ -73,7 +74,7 @@ async function readKeys(keys, wanted, signal) {
     }
     checkSize(0, bytes, "twistedetcdctl undo");
   }
-  return { records, revision };
+  return { records, firstRevision, revision: latest };
 }
 
 /** Find the keys that a revision put and deleted.  A watch would list them, but proxies often buffer its response. */
@@ -173,11 +174,11 @@ export async function readUndo(revision, signal) {
   checkSize(total, 0, "twistedetcdctl undo");
   const { put, deleted } = await changedKeys(change, rangeOf(commonPrefix(change), total > 1), signal);
   const keys = [...put, ...deleted];
-  const [{ records: target }, { records: now, revision: current }] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
+  const [{ records: target }, { records: now, firstRevision, revision: current }] = await Promise.all([revision - 1, 0].map((at) => readKeys(keys, at, signal)));
   const isMissing = (key) => !now.has(key);
   const deletedSince = new Set([...put.filter(isMissing), ...(await deletedAgain(allAt(deleted.filter(isMissing), revision), change.kv?.key, signal))]);
   const [leases, isPartial] = await Promise.all([existingLeases(target, signal), mayHideKeys("", true, signal)]);
-  return { target, now, leases, keys, prefix: change.kv?.key, revision: current, unchangedSince: revision, deletedSince, isPartial };
+  return { target, now, leases, keys, prefix: change.kv?.key, firstRevision, revision: current, unchangedSince: revision, deletedSince, isPartial };
 }
 
 /**
@@ -185,10 +186,11 @@ export async function readUndo(revision, signal) {
  *
  * The target is the records that the plan replaced, so it needs no history and leaves other clients' writes alone.
  * `late` lists the writes whose transaction got no response and may still arrive.  Only those that Finish has repeated are among the `keys`.
+ * `uncovered` lists the puts that another client has made instead, such as the command for the unwritten keys.
  */
 export async function readUndoOfPlan(execution, only, signal) {
   const wanted = new Set((only ?? execution.list("written", "unconfirmed")).map(({ key }) => key));
-  const { records: now, revision } = await readKeys([...wanted], 0, signal);
+  const { records: now, firstRevision, revision } = await readKeys([...wanted], 0, signal);
   execution.confirm(now, revision);
   const sent = execution.list("written", "unconfirmed").filter(({ key }) => wanted.has(key));
   const isLate = ({ key, before, outcome }) => outcome === "unconfirmed" && now.get(key)?.mod_revision === before?.mod_revision;
@@ -202,7 +204,9 @@ export async function readUndoOfPlan(execution, only, signal) {
   const deletedSince = new Set([...put, ...(await deletedAgain(deletedAt, "", signal))]);
   const leases = await existingLeases(target, signal);
   const late = [...sent.filter(isLate), ...execution.listRepeatable()];
-  return { target, now, leases, keys, prefix: "", revision, unchangedSinceByKey, deletedSince, late };
+  const unsent = execution.list("puts"), { records } = await readKeys(unsent.map(({ key }) => key), 0, signal);
+  const uncovered = unsent.filter(({ key, after }) => isSame(records.get(key), after));
+  return { target, now, leases, keys, prefix: "", firstRevision, revision, unchangedSinceByKey, deletedSince, late, uncovered };
 }
 
 /** Return the states that a preview showed, with the current records. */
