@@ -161,6 +161,7 @@ def _benchmark(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
         options.timeout,
         count_copies(options.steps),
         options.memory,
+        options.backend,
     )
     restores = any(step.name == "restore" for step in options.steps)
     if restores and "etcd" in options.servers and settings.utl == OUR_UTL:

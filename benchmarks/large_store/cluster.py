@@ -41,6 +41,7 @@ class Settings:
         timeout_seconds: The limit on each wait.
         copies: How many copies of the store the steps need at once.
         memory_bytes: The limit on the memory of each member and tool, with its page cache, if any.
+        backend: twistedetcd's backend.
     """
 
     dataset: Dataset
@@ -50,6 +51,7 @@ class Settings:
     timeout_seconds: float
     copies: float
     memory_bytes: int | None = None
+    backend: str = "lmdb"
 
     @property
     def disk_bytes_max(self) -> int:

@@ -95,6 +95,8 @@ def _restore(cluster: Cluster) -> Figures:
     flags = [f"--name={config.name}", f"--data-dir={config.data}", f"--initial-cluster={config.cluster}"]
     flags.append(f"--initial-advertise-peer-urls={config.peer_url}")
     flags.append("--bump-revision=0")  # so that both programs keep the history
+    if cluster.settings.utl == OUR_UTL:
+        flags.append(f"--backend={cluster.settings.backend}")
     started = time.monotonic()
     cluster.run_tool(cluster.settings.utl, "snapshot", "restore", path, *flags, host=config.name)
     tool_seconds = time.monotonic() - started
@@ -216,7 +218,8 @@ STEPS = (
     Step("snapshot", _save_snapshot, 2, leaves=SNAPSHOT_FILE),
     Step("restore", _restore, 3, needs="snapshot"),
     Step("backup", _back_up, 3, restarts=True, leaves=BACKUP_DIRECTORY),
-    Step("backup-verify", _verify_backup, 3, needs="backup"),
+    # Verifying makes four copies, but no writes enlarge them, so they need none of the budget's margin.
+    Step("backup-verify", _verify_backup, 3.2, needs="backup"),
     Step("compaction", _compact, 1),
     Step("defragmentation", _defragment, 2),
     Step("new-member", lambda cluster: _join(cluster, "m2", PROBE_PUTS_PER_SECOND), 2),
