@@ -79,7 +79,7 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.deliver(request)
         self.press("Undo 128 more keys…")
         self.press("Revert 128 keys")
-        self.expect_dialog("Reverted 128 keys.")
+        self.expect_dialog("Reverted 128 keys.", "unless it has already arrived")
         self.press("Close")
         self.assertEqual({}, self.read("/held/"))
 
@@ -105,7 +105,7 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
     @if_long
     def test_undo_all_after_the_command_names_the_keys_that_stay_or_can_return(self):
         request, command = self.stop_revert("/both/")
-        self.expect_dialog("Undo all does not cover the command's writes")
+        self.expect_dialog("Undo all may leave keys that the command writes")
         self.run_and_confirm(command)
         self.press("Undo all…")
         self.press("Revert 256 keys")
@@ -116,6 +116,16 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.press("Revert 128 keys")
         self.expect_dialog("Reverted 128 keys")
         self.assertEqual(144, len(self.read("/both/")))
+
+    @if_long
+    def test_undo_all_after_the_command_and_finish_names_the_keys_that_stay(self):
+        _, command = self.stop_revert("/finished/")
+        self.run_and_confirm(command)
+        self.press("Finish")
+        self.press("Undo all…")
+        self.press("Revert 256 keys")
+        self.expect_dialog("Reverted 256 keys", "144 keys not undone")
+        self.assertEqual(144, len(self.read("/finished/")))
 
     @if_long
     def test_command_says_that_it_restores_a_deleted_key_after_a_compaction(self):

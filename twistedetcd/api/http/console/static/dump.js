@@ -51,7 +51,7 @@ export function unwrittenKeysDownload(writes, { revision, plannedAt, includeLeas
     h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), { revision: Number(revision), unwritten: true }, lines(), signal))),
     deletions && h("p", h("strong", `The file cannot finish the plan's deletions: up to ${count(deletions, "extra key")} would stay.`)),
     loadInstructions(name, prefix, puts.filter(({ after }) => after.lease), [`--unchanged-since=${plannedAt}`, includeLeased && "--include-leased"]),
-    h("p", "The command spares keys that other clients have changed since. After a compaction, however, it restores keys that they have deleted. Undo all does not cover the command's writes."),
+    h("p", "The command spares keys that other clients have changed since. After a compaction, however, it restores keys that they have deleted. Undo all may leave keys that the command writes."),
   ];
 }
 

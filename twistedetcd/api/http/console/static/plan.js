@@ -79,6 +79,8 @@ export class Execution {
   startRevision;
   /** The writes that another client had replaced at the last review(). */
   overwritten = [];
+  /** The puts that replan() dropped, because a command or another client had made them. */
+  putElsewhere = [];
 
   constructor(plan) {
     this.#adopt(plan);
@@ -107,6 +109,7 @@ export class Execution {
     this.startRevision ??= states.revision;
     this.overwritten = [];
     this.confirm(states.now, states.revision);
+    this.putElsewhere = this.putElsewhere.concat(this.list("puts").filter(({ key, after }) => isSame(states.now.get(key), after)));
     for (const { key } of this.list("deletes", "puts", "leased", "conflicts", "expired", "failed")) this.#writeByKey.delete(key);
     const plan = makePlan(states, includeLeased);
     this.#adopt(plan);

@@ -25,7 +25,7 @@ function lateNotices({ late = [], uncovered = [], now }) {
   const done = late.some(({ after }) => after) ? "written" : "deleted", isHere = (write) => hasArrived(write, now.get(write.key));
   return [
     keysNotice("warn", late.filter(isHere), `${done} meanwhile by the transaction that got no response.`),
-    keysNotice("warn", late.filter((write) => !isHere(write)), `may still be ${done} by the transaction that got no response.`),
+    keysNotice("warn", late.filter((write) => !isHere(write)), `may still be ${done} by the transaction that got no response, unless it has already arrived.`),
     keysNotice("warn", uncovered, "not undone: written by a command or another client."),
   ];
 }
@@ -137,7 +137,7 @@ function planDialog({ title, verb, done, revision, read, closeOutcome, undoLate 
       const others = [
         ...skipped(Object.fromEntries(["leased", "conflicts", "expired", "failed"].map((name) => [name, execution.list(name)]))),
         keysNotice("warn", execution.overwritten, `${done.toLowerCase()}, but then modified by a later write.`),
-        keysNotice("warn", execution.listRepeatable(), "may return after a deletion, because the transaction that got no response can still arrive."),
+        keysNotice("warn", execution.listRepeatable(), "may return after a deletion, unless the transaction that got no response has already arrived."),
         ...lateNotices(states),
       ];
       const isClean = !error && !others.some(Boolean);

@@ -204,7 +204,7 @@ export async function readUndoOfPlan(execution, only, signal) {
   const deletedSince = new Set([...put, ...(await deletedAgain(deletedAt, "", signal))]);
   const leases = await existingLeases(target, signal);
   const late = [...sent.filter(isLate), ...execution.listRepeatable()];
-  const unsent = execution.list("puts"), { records } = await readKeys(unsent.map(({ key }) => key), 0, signal);
+  const unsent = [...execution.list("puts"), ...execution.putElsewhere], { records } = await readKeys(unsent.map(({ key }) => key), 0, signal);
   const uncovered = unsent.filter(({ key, after }) => isSame(records.get(key), after));
   return { target, now, leases, keys, prefix: "", firstRevision, revision, unchangedSinceByKey, deletedSince, late, uncovered };
 }
