@@ -21,6 +21,8 @@ RESPONSE_PAGE_BYTES_MAX = 2 * 1024 * 1024
 CHANGE_SEARCH_SLICES_MAX = 50
 """The number of slices after which a search for a prefix's changes returns what it has found."""
 _BYTES_PER_SLICE_BUDGET_KEY = SLICE_BYTES // SLICE_KEYS
+_USAGE_SLICE_BYTES = 512 * 1024
+"""Usage reads every record, so on a store beyond memory it waits for the disk at each page of a slice."""
 _LOWEST_USER_KEY = b"\0"
 """The record with which a restore raises the revision has an empty key, which no client can read or write."""
 
@@ -210,10 +212,10 @@ class StoreInspection:
                 else:
                     live = size
                 read += size
-                if read >= SLICE_BYTES:
+                if read >= _USAGE_SLICE_BYTES:
                     more = True
                     break
-            budget.spend(1 + len(versions) + read // _BYTES_PER_SLICE_BUDGET_KEY)
+            budget.spend(max(1 + len(versions), SLICE_KEYS * read // _USAGE_SLICE_BYTES))
         if live or history:
             add(key, live, history)
 
