@@ -113,6 +113,7 @@ export class Execution {
     for (const { key } of this.list("deletes", "puts", "leased", "conflicts", "expired", "failed")) this.#writeByKey.delete(key);
     const plan = makePlan(states, includeLeased);
     this.#adopt(plan);
+    this.putElsewhere = this.putElsewhere.filter(({ key }) => this.#outcomeOf(key) !== "puts");
     // A key that was written is not written again, even if another client has since put it back.
     const pending = (writes) => writes.filter(({ key }) => this.#outcomeOf(key) !== "written");
     return inBatches({ deletes: pending(plan.deletes), puts: pending(plan.puts) });
