@@ -259,3 +259,12 @@ class BulkWorkTests(SynchronousTestCase):
     def test_bulk_work_runs_one_slice_per_turn_if_the_clock_stands_still(self):
         self.scheduler.run(self.work(0), is_bulk=True)
         self.assertEqual(1, self.count_slices_in_turn(8 / 256))
+
+    def test_inspection_runs_the_slices_of_two_milliseconds_however_long_the_other_work_took(self):
+        self.scheduler.read(self.work(1 / 2048), is_inspection=True)
+        self.assertEqual(5, self.count_slices_in_turn(0))
+        self.assertEqual(5, self.count_slices_in_turn(1))
+
+    def test_inspection_runs_one_slice_per_turn_if_that_waits_for_the_disk(self):
+        self.scheduler.read(self.work(1 / 64), is_inspection=True)
+        self.assertEqual(1, self.count_slices_in_turn(1))

@@ -16,16 +16,18 @@ class TimeBudget:
 
     Args:
         now: Reads a monotonic clock.
+        seconds_max: The longest slice.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(self, now: Callable[[], float], seconds_max: float = SLICE_SECONDS_MAX) -> None:
         self._now = now
+        self._seconds_max = seconds_max
         self._last_checked_at = self._deadline = now()
 
     def begin(self) -> None:
         """Begin a slice."""
         now = self._now()
-        self._deadline = now + min(max(now - self._last_checked_at, SLICE_SECONDS_MIN), SLICE_SECONDS_MAX)
+        self._deadline = now + min(max(now - self._last_checked_at, SLICE_SECONDS_MIN), self._seconds_max)
         self._last_checked_at = now
 
     def is_spent(self) -> bool:
