@@ -179,7 +179,7 @@ class ScreenTests(StatementCase):
         expect(self.rows).to_have_count(2)
         for lease_id in lease_ids[3:]:
             self.revoke(lease_id)
-        expect(self.rows).to_have_text(["a00", "a01", "a02"])
+        expect(self.rows).to_have_text([f"{lease_id:016x}" for lease_id in range(0xA00, 0xA03)])
 
     def passing_error(self):
         """A view tries again although the store is idle."""
