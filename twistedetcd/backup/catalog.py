@@ -71,10 +71,15 @@ class Timeline:
         # and those of format 1, which have no link, come first.
         position_by_digest = {file.snapshot_digest: at for at, file in enumerate(self.segments)} | {"": -1}
         self.snapshots = sorted(
-            self._chain_by_snapshot, key=lambda one: (one.last_index, position_by_digest[one.name_digest])
+            self._chain_by_snapshot,
+            key=lambda snapshot: (snapshot.last_index, position_by_digest[snapshot.name_digest]),
         )
         self.last_index = max(
-            [0, *(one.last_index for one in self.snapshots), *(one.last_index for one in self.segments)]
+            [
+                0,
+                *(snapshot.last_index for snapshot in self.snapshots),
+                *(segment.last_index for segment in self.segments),
+            ]
         )
 
     @property
@@ -96,7 +101,7 @@ class Timeline:
     @property
     def present_snapshots(self) -> list[SnapshotFile]:
         """The `snapshots` whose files exist."""
-        return [one for one in self.snapshots if one.name in self.file_names]
+        return [snapshot for snapshot in self.snapshots if snapshot.name in self.file_names]
 
     @property
     def unlinked_snapshots(self) -> list[SnapshotFile]:
@@ -106,7 +111,13 @@ class Timeline:
     @property
     def highest_revision(self) -> int:
         """The highest revision that the names of the files show."""
-        return max([0, *(one.revision for one in self.snapshots), *(one.revision for one in self.segments)])
+        return max(
+            [
+                0,
+                *(snapshot.revision for snapshot in self.snapshots),
+                *(segment.revision for segment in self.segments),
+            ]
+        )
 
     def read_through(self, target: Target) -> Timeline:
         """Return the same listing, whose files are read through another connection to the target."""
@@ -117,7 +128,9 @@ class Timeline:
     def list_again(self) -> Timeline:
         """List the timeline's directory again.  If the timeline is gone, return one without files."""
         found = find_timelines(self._backup_target, self.directory)
-        same = (one for one in found if (one.directory, one.id) == (self.directory, self.id))
+        same = (
+            timeline for timeline in found if (timeline.directory, timeline.id) == (self.directory, self.id)
+        )
         return next(same, Timeline(self._backup_target, self.directory, ()))
 
     def segments_after(self, snapshot: SnapshotFile) -> list[SegmentFile]:
@@ -144,12 +157,12 @@ class Timeline:
         """Raise `BackupError` if a snapshot that no segment refers to shows that the chain ends too early."""
         # A snapshot of format 1 has an empty digest, and needs no link.
         linked = {"", *(file.snapshot_digest for file in self.all_segments)}
-        for one in reversed(parse_snapshot_names(self.file_names)):
-            is_verified = one.name + CHECKSUM_SUFFIX in self.file_names
-            if is_verified and one.last_index > self.last_index and one.name_digest not in linked:
+        for snapshot in reversed(parse_snapshot_names(self.file_names)):
+            is_verified = snapshot.name + CHECKSUM_SUFFIX in self.file_names
+            if is_verified and snapshot.last_index > self.last_index and snapshot.name_digest not in linked:
                 raise BackupError(
-                    f"{self.directory}{one.name} is newer than the last segment, so an upload or a copy was "
-                    "interrupted; `snapshot restore` can restore that file"
+                    f"{self.directory}{snapshot.name} is newer than the last segment, so an upload or a copy "
+                    "was interrupted; `snapshot restore` can restore that file"
                 )
 
     def check_no_lost_segment(self, snapshot: SnapshotFile) -> None:
@@ -287,7 +300,7 @@ def _path_to(segments: Sequence[SegmentFile], last: SegmentFile | None) -> list[
         previous = by_digest.get(file.previous_digest)
         is_predecessor_missing = previous is None or previous.sequence != file.sequence - 1
         if is_predecessor_missing:
-            older_count = bisect_left(linked, file.sequence, key=lambda one: one.sequence)
+            older_count = bisect_left(linked, file.sequence, key=lambda earlier: earlier.sequence)
             previous = linked[older_count - 1] if older_count else None
         file = previous
     # The names of format 1 have no links, so those segments precede every path.
@@ -327,7 +340,7 @@ def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = Fal
         if timeline.snapshots or timeline.segments or (is_unlinked_kept and timeline.unlinked_snapshots):
             timelines += [timeline, *_other_writers_branches(target, timeline)]
     _mark_copies(timelines)
-    return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)
+    return sorted(timelines, key=lambda timeline: timeline.snapshots[-1].time_ms if timeline.snapshots else 0)
 
 
 def _skips_a_sequence_number(path: Sequence[SegmentFile]) -> bool:
@@ -344,11 +357,13 @@ def _mark_copies(timelines: Sequence[Timeline]) -> None:
     """
     directory_by_id: dict[str, str] = {}
     depth_by_cluster: dict[str, int] = {}
-    for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):
-        depth = one.directory.count("/")
-        original_depth = depth_by_cluster.setdefault(one.cluster_id, depth)
-        original_directory = directory_by_id.setdefault(one.id, one.directory)
-        one.is_copy = one.directory != original_directory or depth > original_depth
+    for timeline in sorted(
+        timelines, key=lambda timeline: (timeline.directory.count("/"), -timeline.last_index)
+    ):
+        depth = timeline.directory.count("/")
+        original_depth = depth_by_cluster.setdefault(timeline.cluster_id, depth)
+        original_directory = directory_by_id.setdefault(timeline.id, timeline.directory)
+        timeline.is_copy = timeline.directory != original_directory or depth > original_depth
 
 
 def _other_writers_branches(target: Target, main: Timeline) -> Iterator[Timeline]:

@@ -94,8 +94,10 @@ class Coverage:
     @property
     def last_activity_ms(self) -> int:
         """The last time at which the writer is known to have run, or 0."""
-        times_ms = [one.time_ms for one in self.timeline.snapshots] + [one.time_ms for one in self.records]
-        return max([0, *times_ms, *(one.end_ms for one in self.periods)])
+        times_ms = [snapshot.time_ms for snapshot in self.timeline.snapshots] + [
+            record.time_ms for record in self.records
+        ]
+        return max([0, *times_ms, *(period.end_ms for period in self.periods)])
 
     @cached_property
     def periods(self) -> list[DatedPeriod]:
@@ -107,7 +109,9 @@ class Coverage:
             if previous and span.start_ms < previous.end_ms:
                 # The clock was set back.  If it had jumped forward before, the jump looked like a long time
                 # between two spans.  So drop the inferred periods that reach the time that it shows now.
-                periods = [one for one in periods if one.end_ms < span.start_ms or one not in inferred]
+                periods = [
+                    period for period in periods if period.end_ms < span.start_ms or period not in inferred
+                ]
             elif previous and previous.end_index <= span.start_index:
                 between = list(self._periods_between(previous, span))
                 periods += between
@@ -134,12 +138,16 @@ class Coverage:
     @property
     def highest_revision(self) -> int:
         """The highest revision that the cluster is known to have issued."""
-        return max([self.timeline.highest_revision, *(one.last_revision for one in self.ranges)])
+        return max(
+            [self.timeline.highest_revision, *(restorable.last_revision for restorable in self.ranges)]
+        )
 
     def is_entry_dated(self, index: int) -> bool:
         """Return whether the member learned of an entry's commit promptly, as far as the backup tells."""
         # A period with a revision comes from the leader's samples, not from the member's own clock.
-        return any(one.start_index < index <= one.end_index and not one.revision for one in self.periods)
+        return any(
+            period.start_index < index <= period.end_index and not period.revision for period in self.periods
+        )
 
     @cached_property
     def ranges(self) -> list[RestorableRange]:
@@ -178,7 +186,7 @@ class Coverage:
 
     def _format_1_periods(self) -> Iterator[DatedPeriod]:
         """Format 1 has no spans, so a period lasts from a snapshot to the next, or to the end of its log."""
-        snapshots = [one for one in self.timeline.snapshots if one.is_format_1]
+        snapshots = [snapshot for snapshot in self.timeline.snapshots if snapshot.is_format_1]
         for snapshot, following in zip_longest(snapshots, snapshots[1:]):
             files = [file for file in self.timeline.segments_after(snapshot) if file.is_format_1]
             end_ms = snapshot.time_ms
@@ -229,7 +237,7 @@ class Coverage:
         """
         # A sample below the revision that the member already had is from before its outage, and is ignored.
         known_revision = max(
-            (one.revision for one in self.timeline.segments if one.last_index <= index), default=0
+            (segment.revision for segment in self.timeline.segments if segment.last_index <= index), default=0
         )
         samples, have_only_keys_changed = span.leader_samples, span.non_key_change_index <= index
         for at, sample in enumerate(samples):
@@ -285,7 +293,7 @@ class Coverage:
 def _merge(intervals: Iterable[Interval]) -> list[Interval]:
     """Return the union of intervals, in ascending order and without empty ones."""
     merged: list[Interval] = []
-    for start, end in sorted(one for one in intervals if one[0] <= one[1]):
+    for start, end in sorted(interval for interval in intervals if interval[0] <= interval[1]):
         if merged and start <= merged[-1][1] + 1:
             merged[-1] = merged[-1][0], max(end, merged[-1][1])
         else:

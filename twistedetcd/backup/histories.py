@@ -39,15 +39,17 @@ class BackupHistory(NamedTuple):
     @property
     def lineage_ids(self) -> tuple[str, ...]:
         """The ``ancestor_ids`` of a history that is restored from this one."""
-        records = sorted(self.records, key=lambda one: one.time_ms, reverse=True)
+        records = sorted(self.records, key=lambda record: record.time_ms, reverse=True)
         # Its own IDs come before those of its ancestors, so that the limit drops the oldest.
-        ids = [one.history_id for one in records] + [name for one in records for name in one.ancestor_ids]
+        ids = [record.history_id for record in records] + [
+            name for record in records for name in record.ancestor_ids
+        ]
         return tuple(dict.fromkeys(ids))[:ANCESTORS_MAX]
 
     @property
     def has_snapshot(self) -> bool:
         """Whether one of its timelines has a verified snapshot."""
-        return any(one.timeline.snapshots for one in self.timelines)
+        return any(coverage.timeline.snapshots for coverage in self.timelines)
 
     @property
     def end_ms(self) -> int:
@@ -58,7 +60,7 @@ class BackupHistory(NamedTuple):
     def upload_counts(self) -> dict[str, int]:
         """How many segments each timeline has received.  Its branches and copies count as one."""
         counts: dict[str, int] = {}
-        for timeline in (one.timeline for one in self.timelines):
+        for timeline in (coverage.timeline for coverage in self.timelines):
             name = timeline.id.partition(".")[0]  # A branch has the ID of its timeline, with a suffix.
             last_sequence = timeline.all_segments[-1].sequence if timeline.all_segments else 0
             counts[name] = max(counts.get(name, 0), last_sequence)
@@ -67,7 +69,7 @@ class BackupHistory(NamedTuple):
 
 def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:
     """Return the histories of all timelines in a target.  ``warn`` receives each unusable file."""
-    return group_by_history([Coverage(one, warn) for one in find_timelines(target)])
+    return group_by_history([Coverage(timeline, warn) for timeline in find_timelines(target)])
 
 
 def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
@@ -86,7 +88,8 @@ def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
             group.append(candidate)
     return [
         BackupHistory(
-            [one.coverage for one in group], [record for one in group for record in one.coverage.records]
+            [linked.coverage for linked in group],
+            [record for linked in group for record in linked.coverage.records],
         )
         for group in groups
     ]
@@ -103,10 +106,10 @@ def _completeness(coverage: Coverage) -> tuple[int, int, bool]:
 def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[str]:
     """Return all IDs of a timeline's history, which has several if two leaders have named it."""
     ids = {record.history_id for record in coverage.records}
-    id_sets = [{record.history_id for record in one.records} for one in coverages]
+    id_sets = [{record.history_id for record in coverage.records} for coverage in coverages]
     # A timeline that has recorded two IDs shows that they are equivalent.  Follow such links until none adds
     # an ID.
-    while linked := [one for one in id_sets if one & ids and not one <= ids]:
+    while linked := [id_set for id_set in id_sets if id_set & ids and not id_set <= ids]:
         ids.update(*linked)
     return ids
 
@@ -119,13 +122,13 @@ class _Candidate:
 
     def belongs_to(self, group: Sequence[_Candidate]) -> bool:
         """Return whether this timeline is of the same history as a group of more complete ones."""
-        has_other_recorded_id = self.ids and any(one.ids and one.ids != self.ids for one in group)
+        has_other_recorded_id = self.ids and any(linked.ids and linked.ids != self.ids for linked in group)
         if has_other_recorded_id:
             return False
         # One contradiction keeps it out, but it needs evidence of a relation to only one timeline.
         is_related = False
         for other in group:
-            shorter, longer = sorted((self, other), key=lambda one: one.timeline.last_index)
+            shorter, longer = sorted((self, other), key=lambda candidate: candidate.timeline.last_index)
             is_continued = shorter._is_continued_by(longer)
             # Requests decide if they can.  Revisions and times are the weaker evidence.
             if is_continued is False or (is_continued is None and shorter._contradicts(longer)):
@@ -195,8 +198,8 @@ class _Candidate:
 
     def _had_passed(self, index: int, time_ms: int) -> bool:
         """Return whether the log was longer than ``index`` before a time."""
-        positions = [(one.end_index, one.end_ms) for one in self.coverage.periods]
-        positions += [(one.last_index, one.time_ms) for one in self.timeline.snapshots]
+        positions = [(period.end_index, period.end_ms) for period in self.coverage.periods]
+        positions += [(snapshot.last_index, snapshot.time_ms) for snapshot in self.timeline.snapshots]
         return any(reached > index and at_ms < time_ms for reached, at_ms in positions)
 
     @cached_property

@@ -58,10 +58,10 @@ def list_whole_target(config: Config, target: Target, end: ChainEnd, history_id:
     facts = survey_timelines(config, target, timelines).facts
     # Each item maps timeline IDs to their numbers of segments.  There is usually one, but several histories
     # have the caller's ID after a rollback of all members.
-    counts = [one.upload_counts for one in facts.histories if history_id in one.ids]
+    counts = [history.upload_counts for history in facts.histories if history_id in history.ids]
     uploads = Counter[str]()
     for timeline in timelines:
-        uploads[timeline.member_id] += sum(one.get(timeline.id, 0) for one in counts)
+        uploads[timeline.member_id] += sum(by_timeline.get(timeline.id, 0) for by_timeline in counts)
     return TargetListing(_chain_status(target, end, timelines), facts, uploads)
 
 
@@ -73,7 +73,7 @@ def _chain_status(target: Target, end: ChainEnd, timelines: Sequence[Timeline]) 
     listing.
     """
     # A timeline that is not listed has no files, so its chain is broken.
-    names = next((one.file_names for one in timelines if one.directory == end.directory), ())
+    names = next((listed.file_names for listed in timelines if listed.directory == end.directory), ())
     timeline, snapshot = Timeline(target, end.directory, names, end.last_segment), end.snapshot
     if snapshot is None or snapshot not in timeline.present_snapshots:
         return ChainStatus.BROKEN

@@ -137,7 +137,7 @@ class EntryRecorder:
         entries, times_ms, size = self._take_buffered_entries(count)
         self._last_request = last_request_fingerprint(entries) or self._last_request
         # A segment with only time spans has the size 0, so it is queued even if the queue is full.
-        if entries and sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
+        if entries and sum(queued.size_bytes for queued in self.queued_segments) >= QUEUE_BYTES_MAX:
             self.last_dropped_index, self.last_drop_time = index, self._buffered_since
         else:
             segment = Segment(

@@ -63,7 +63,7 @@ class HistoryRecord(NamedTuple):
 
 def write_restore_record(target: Target, record: HistoryRecord) -> None:
     """Record an automatic restore, unless an earlier attempt has."""
-    if record.history_id not in (one.history_id for one in read_restore_records(target, {})):
+    if record.history_id not in (stored.history_id for stored in read_restore_records(target, {})):
         write_record(target, RESTORES_DIRECTORY + record.history_id, record)
 
 
@@ -127,7 +127,9 @@ def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:
 
 def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> None:
     """Write a record to a file whose path is a prefix and the record's digest."""
-    fields = {name: one for name, one in record._asdict().items() if one or name not in _OPTIONAL_FIELDS}
+    fields = {
+        name: value for name, value in record._asdict().items() if value or name not in _OPTIONAL_FIELDS
+    }
     content = json.dumps(fields).encode() + b"\n"
     target.write(f"{path_prefix}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json", BytesIO(content))
 
@@ -159,8 +161,8 @@ def read_record(target: Target, path: str) -> HistoryRecord:
     # Unknown fields are those of a later release.  JSON has turned the tuples into lists, which are not
     # hashable.
     known: dict[str, Any] = {
-        name: tuple(one) if isinstance(one, list) else one
-        for name, one in fields.items()
+        name: tuple(value) if isinstance(value, list) else value
+        for name, value in fields.items()
         if name in HistoryRecord._fields
     }
     record = HistoryRecord(**known)

@@ -60,7 +60,7 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
     """Yield the subject and text of each warning for a member that serves a history at a revision."""
     # First ask whether this member could restart on its own data.  If not, that is the only warning.
     restart = Situation(target=target, local=local)
-    others = [one for one in target.histories if one.is_ours and local.id not in one.ids]
+    others = [history for history in target.histories if history.is_ours and local.id not in history.ids]
     if (reason := decide(restart).reason) is not None:
         recovery = describe_recovery(config, target.highest_revision)
         cause = describe_cause(config, restart, reason)
@@ -69,12 +69,12 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         return
     # This warning precedes the ones below, because it says how to return to another history.
     yield from _rehearse_loss(config, target, local)
-    own = [one for one in target.histories if local.id in one.ids]
-    if unreadable := [text for one in own for text in one.unreadable_timelines]:
+    own = [history for history in target.histories if local.id in history.ids]
+    if unreadable := [text for history in own for text in history.unreadable_timelines]:
         yield "key", _UNREADABLE_TIMELINE.format(cause=min(unreadable), step=_ADD_KEY)
-    issued = max((one.highest_revision for one in others), default=0)
+    issued = max((history.highest_revision for history in others), default=0)
     # The member's own revision is not enough for this comparison, because it may only be lagging.
-    if issued > max([revision, *(one.highest_revision for one in own)]):
+    if issued > max([revision, *(history.highest_revision for history in own)]):
         recovery = describe_recovery(config, target.highest_revision)
         cause = f"This member may be stale: another history of this cluster has issued revision {issued}"
         step = f"If it had clients, and this history is the one to keep, {recovery}."
@@ -104,8 +104,8 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
 def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, local: History) -> str:
     """Return what an operator can do, while the cluster runs, so that it would restore the local history."""
     target = loss.target
-    own = [one for one in target.histories if local.id in one.ids]
-    has_rivals = any(one.is_ours and one not in own for one in loss.current)
+    own = [history for history in target.histories if local.id in history.ids]
+    has_rivals = any(history.is_ours and history not in own for history in loss.current)
     may_own_be_damaged = not own or own[0].damage or local.id in target.damaged_restores
     backup_now = format_member_command(config.advertise_client_urls, "backup now")
     if reason is Reason.UNREACHABLE:
@@ -119,7 +119,7 @@ def _describe_remedy(config: Config, loss: Situation, reason: Reason | None, loc
         # Deleting the file would also delete the evidence of its revision.
         recovery = describe_recovery(config, target.highest_revision)
         step = f"Complete that timeline, or if this history is the one to keep, {recovery}"
-    elif not any(one.has_had_snapshot for one in own):
+    elif not any(history.has_had_snapshot for history in own):
         step = f"Run `{backup_now}`, which reports why it fails"
     elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):
         step = f"Choose a history with `{format_list_command(config)}`"
@@ -151,7 +151,7 @@ class Rehearsal:
         if not self._config.restore_if_empty:
             return False
         now = self._member.clock.seconds()
-        if new_ids := {one.id for one in self._connected_voters()} - self._seen_voter_ids:
+        if new_ids := {voter.id for voter in self._connected_voters()} - self._seen_voter_ids:
             # The operator who has just set up a seed should not learn of a mistake ten minutes later.
             self._seen_voter_ids |= new_ids
             self._due_at = min(self._due_at, now + RETRY_SECONDS)
@@ -195,9 +195,14 @@ class Rehearsal:
 
     def _assume_first_snapshot(self, facts: TargetFacts, local: History) -> TargetFacts:
         """Return the facts as they will be after the first snapshot, whose absence is no finding yet."""
-        young = [one for one in facts.histories if local.id in one.ids and not one.has_had_snapshot]
+        young = [
+            history for history in facts.histories if local.id in history.ids and not history.has_had_snapshot
+        ]
         self._has_assumed_snapshot = bool(young)
-        histories = [replace(one, has_had_snapshot=True) if one in young else one for one in facts.histories]
+        histories = [
+            replace(history, has_had_snapshot=True) if history in young else history
+            for history in facts.histories
+        ]
         return replace(facts, histories=histories)
 
     def _record_findings(self, findings: Mapping[str, str]) -> None:
@@ -232,18 +237,18 @@ class Rehearsal:
         """Return the other voters that run.  A learner may be too far behind to upload anything."""
         member = self._member
         others = (
-            one for one in member.cluster.members if one.id != member.identity.id and not one.is_learner
+            peer for peer in member.cluster.members if peer.id != member.identity.id and not peer.is_learner
         )
-        return [one for one in others if member.clustering.peers.active_since(one.id) is not None]
+        return [peer for peer in others if member.clustering.peers.active_since(peer.id) is not None]
 
     def _check_seed_uploads(self, uploads_by_member: Mapping[str, int]) -> Iterator[tuple[str, str]]:
         """Yield a finding if a connected seed does not upload to this member's target."""
         counts = {
-            one.peer_urls[0]: uploads_by_member.get(f"{one.id:x}", 0)
-            for one in self._connected_voters()
-            if have_common_url(one.peer_urls, self._config.configured_seed_urls)
+            voter.peer_urls[0]: uploads_by_member.get(f"{voter.id:x}", 0)
+            for voter in self._connected_voters()
+            if have_common_url(voter.peer_urls, self._config.configured_seed_urls)
         }
         now = self._member.clock.seconds()
         self._seed_uploads = track_uploads(self._seed_uploads, counts, now)
-        if absent := sorted(url for url, one in self._seed_uploads.items() if one.is_absent(now)):
+        if absent := sorted(url for url, uploads in self._seed_uploads.items() if uploads.is_absent(now)):
             yield "targets", _UNSHARED_TARGET.format(target=self._config.backup_to, seeds=", ".join(absent))

@@ -49,7 +49,7 @@ class RetentionPolicy(NamedTuple):
         # The window has ``snapshot_count`` intervals, and needs a snapshot at each end.
         del scheduled[: -(self.snapshot_count + 1)]
         kept = list(snapshots[snapshots.index(scheduled[0]) :]) if scheduled else []
-        reach = {one: timeline.last_reachable_index(one) for one in kept}
+        reach = {snapshot: timeline.last_reachable_index(snapshot) for snapshot in kept}
 
         def restorable_ms_lost_without(position: int) -> int:
             snapshot = kept[position]
@@ -59,19 +59,19 @@ class RetentionPolicy(NamedTuple):
 
         # Drop the least useful extra snapshots.  The newest is no candidate.
         while len(kept) > len(scheduled) + min(EXTRA_SNAPSHOTS_MAX, self.snapshot_count):
-            extras = [at for at, one in enumerate(kept[:-1]) if one not in scheduled]
+            extras = [at for at, snapshot in enumerate(kept[:-1]) if snapshot not in scheduled]
             del kept[min(extras, key=restorable_ms_lost_without)]
         return kept
 
 
 def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iterator[str]:
     """Yield the files that the ``kept`` snapshots do not need.  Deleting them in order breaks no chain."""
-    yield from snapshot_file_names(one for one in timeline.snapshots if one not in kept)
+    yield from snapshot_file_names(snapshot for snapshot in timeline.snapshots if snapshot not in kept)
     has_first_segment = timeline.segments and timeline.segments[0].sequence == 1
     if kept[0] == timeline.snapshots[0] and has_first_segment:
         return  # The entries before a timeline's first snapshot show which history it continues.
     # A segment is needed if it has entries after the oldest kept snapshot, or links a kept one.
-    digests = {one.name_digest for one in kept if not one.is_format_1}
+    digests = {snapshot.name_digest for snapshot in kept if not snapshot.is_format_1}
     needed = (
         file
         for file in timeline.segments
@@ -79,7 +79,7 @@ def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iter
     )
     if (first_needed := next(needed, None)) is None:
         return
-    if first_needed.sequence > 1 and any(one.is_format_1 for one in kept):
+    if first_needed.sequence > 1 and any(snapshot.is_format_1 for snapshot in kept):
         return  # A snapshot of format 1 belongs to the chain only through the first segment.
     for file in timeline.all_segments:
         # The segments of format 1 all have the sequence number 0, so their indexes decide.
@@ -114,10 +114,10 @@ def expired_timelines(
         is_old = are_windows_known and coverage.last_activity_ms < now_ms - window_ms
         # The log must agree with the times, because the member's clock may have been set back.
         has_successor = any(
-            one.timeline.member_id == timeline.member_id
-            and one.last_activity_ms > coverage.last_activity_ms
-            and one.timeline.last_index >= timeline.last_index
-            for one in history.timelines
+            other.timeline.member_id == timeline.member_id
+            and other.last_activity_ms > coverage.last_activity_ms
+            and other.timeline.last_index >= timeline.last_index
+            for other in history.timelines
         )
         # A timeline stays until the member's own can restore at least as much of the log.
         is_passed = timeline.last_index <= restorable_index
@@ -134,7 +134,7 @@ def timeline_file_names(timeline: Timeline) -> Iterator[str]:
     """
     names = timeline.file_names
     yield from filter(names.__contains__, snapshot_file_names(parse_snapshot_names(names)))
-    partial_suffixes = tuple(one + PARTIAL_SUFFIX for one in (".db", CHECKSUM_SUFFIX, ".log", ".json"))
+    partial_suffixes = tuple(suffix + PARTIAL_SUFFIX for suffix in (".db", CHECKSUM_SUFFIX, ".log", ".json"))
     yield from sorted(name for name in names if name.endswith(partial_suffixes))
     yield from upload_check_names(timeline)
     yield from (name for name in (FORMAT_1_POINTER_FILE, FORMAT_MARKER_FILE) if name in names)
@@ -158,13 +158,17 @@ def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
     # A snapshot of format 1 has an empty digest, and needs no link.
     digests = {"", *(file.snapshot_digest for file in timeline.all_segments)}
     abandoned = [
-        one
-        for one in parse_snapshot_names(names)
-        if one.name_digest not in digests or one.name + CHECKSUM_SUFFIX not in names
+        snapshot
+        for snapshot in parse_snapshot_names(names)
+        if snapshot.name_digest not in digests or snapshot.name + CHECKSUM_SUFFIX not in names
     ]
-    if not timeline.present_snapshots and (complete := [one for one in abandoned if one.name in names]):
+    if not timeline.present_snapshots and (
+        complete := [snapshot for snapshot in abandoned if snapshot.name in names]
+    ):
         # Spare the newest one that was verified, or else the newest.
-        abandoned.remove(max(complete, key=lambda one: (one.name + CHECKSUM_SUFFIX in names, one)))
+        abandoned.remove(
+            max(complete, key=lambda snapshot: (snapshot.name + CHECKSUM_SUFFIX in names, snapshot))
+        )
     return abandoned
 
 

@@ -149,7 +149,7 @@ class S3Target:
                 missing = "a new NextContinuationToken" if is_truncated else "IsTruncated"
                 reason = f"the listing lacks {missing}; check that the endpoint supports S3's ListObjectsV2"
                 raise OSError(errno.EIO, reason, self._url(directory))
-            names = (one["Key"].removeprefix(start) for one in page.get("Contents", ()))
+            names = (listed["Key"].removeprefix(start) for listed in page.get("Contents", ()))
             yield from (name for name in names if name > after)
             if not is_truncated:
                 return

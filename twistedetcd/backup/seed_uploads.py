@@ -22,5 +22,7 @@ def track_uploads(
     previous: Mapping[str, SeedUploads], counts: Mapping[str, int], now: float
 ) -> dict[str, SeedUploads]:
     """Add a listing's counts for the connected seeds.  Unlike file times, they need no agreeing clocks."""
-    unchanged = {name: one for name, one in previous.items() if one.segment_count == counts.get(name)}
+    unchanged = {
+        name: uploads for name, uploads in previous.items() if uploads.segment_count == counts.get(name)
+    }
     return {name: SeedUploads(count, now) for name, count in counts.items()} | unchanged

@@ -226,9 +226,9 @@ class DirectoryTarget:
         """
         size = remaining_bytes(content)
         member_devices = set()
-        for one in self.member_directories:
+        for member_directory in self.member_directories:
             with suppress(OSError):  # A data directory that is gone or failing must not stop its backup.
-                member_devices.add(os.stat(one).st_dev)
+                member_devices.add(os.stat(member_directory).st_dev)
         is_shared = os.stat(directory).st_dev in member_devices
         reserve_bytes = WAL_RESERVE_BYTES if is_shared else 0
         require_free_space(self._files, directory, size, "write a backup file", reserve_bytes)

@@ -25,7 +25,7 @@ class UnknownCommandError(CommandError):
     def __init__(self, name: str, words: Sequence[str], similar: Sequence[str] = ()) -> None:
         self._candidates = " ".join(words), name
         self._reason = f'unknown command {quoted(name)} for "{PROGRAM_PLACEHOLDER}"'
-        hint = "".join(f"\t{one}\n" for one in similar)
+        hint = "".join(f"\t{suggestion}\n" for suggestion in similar)
         hint = f"\n\nDid you mean this?\n{hint}" if similar else ""
         super().__init__(f"{self._reason}{hint}\nRun '{PROGRAM_PLACEHOLDER} --help' for usage.")
 

@@ -78,7 +78,7 @@ def _parse_time_of_day(text: str, zone: tzinfo | None, now: datetime, flag: str)
     clock = text if text.index(":") == 2 else f"0{text}"
     # In some zone, the date is a day ahead of or behind that in UTC.
     days = (now.date() + timedelta(days=offset) for offset in (1, 0, -1, -2))
-    latest = next(one for day in days if (one := _parse_timestamp(f"{day}T{clock}", zone)) <= now)
+    latest = next(moment for day in days if (moment := _parse_timestamp(f"{day}T{clock}", zone)) <= now)
     if now - latest > _YESTERDAY_AGE_MAX and latest.astimezone(zone).date() != now.astimezone(zone).date():
         raise bad_arguments_error(
             f"--{flag}={text} is in the future; check the time zone, or add the date if you mean yesterday"

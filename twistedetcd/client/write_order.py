@@ -45,7 +45,11 @@ class WriteOrder:
 
     def allowed_connections(self, connections: Sequence[Connection]) -> Sequence[Connection]:
         """Return those of an endpoint's connections that the next write may take."""
-        writing = [one for one in connections if one in self._write_counts or one.has_abandoned_write]
+        writing = [
+            connection
+            for connection in connections
+            if connection in self._write_counts or connection.has_abandoned_write
+        ]
         if any(connection.is_suspended and connection.has_calls for connection in writing):
             return ()
         return [connection for connection in writing if connection.can_open_stream] or connections

@@ -53,12 +53,12 @@ def has_enclosing_quotes(text: str) -> bool:
 def did_you_mean_hint(name: str, known: Mapping[str, Flag], prefix: str = "") -> str:
     """Return a "did you mean" hint with the most similar supported flag, or an empty string."""
     name = _normalize_flag_name(name)
-    supported = {_normalize_flag_name(one): one for one, flag in known.items() if flag.help}
+    supported = {_normalize_flag_name(flag_name): flag_name for flag_name, flag in known.items() if flag.help}
     # A shared namespace would make any two names look similar, so only the rest is compared.
     namespace = _NAMESPACE_PATTERN.findall(name)[0]
     candidates = {
-        normalized.removeprefix(namespace): one
-        for normalized, one in supported.items()
+        normalized.removeprefix(namespace): flag
+        for normalized, flag in supported.items()
         if normalized.startswith(namespace)
     }
     if candidates:

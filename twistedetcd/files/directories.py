@@ -28,7 +28,7 @@ def make_directory(files: IFiles, path: str) -> None:
 def unused_path(files: IFiles, path: str) -> str:
     """Return ``path``, with a number appended if it exists."""
     candidates = chain([path], (f"{path}-{number}" for number in count(2)))
-    return next(one for one in candidates if not files.exists(one))
+    return next(candidate for candidate in candidates if not files.exists(candidate))
 
 
 def rename_durably(files: IFiles, source: str, target: str) -> None:

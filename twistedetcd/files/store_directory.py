@@ -96,7 +96,7 @@ class StoreDirectory:
         """Durably rename etcd's database to an unused name, and return its new path."""
         existing_names = self.files.list(self.path)
         names = (f"{DATABASE_FILE}.etcd-{number}" for number in count(1))
-        name = next(one for one in names if one not in existing_names)
+        name = next(new_name for new_name in names if new_name not in existing_names)
         self.rename_into_directory(self.database, name)
         return self.child(name)
 

@@ -74,11 +74,16 @@ def check_nearby_data(config: Config, files: IFiles) -> None:
             "or move it elsewhere to start empty"
         )
     if os.path.basename(path) == f"{config.name}.etcd" or path == _IMAGE_DATA_DIRECTORY:
-        found += [one for one in _find_data_directories(files, os.path.dirname(path)) if one != path]
+        found += [
+            directory
+            for directory in _find_data_directories(files, os.path.dirname(path))
+            if directory != path
+        ]
     found = [
-        one
-        for one in found
-        if not _is_named_after_another_member(config, one) and not _is_in_use(DataDirectory(one, files=files))
+        directory
+        for directory in found
+        if not _is_named_after_another_member(config, directory)
+        and not _is_in_use(DataDirectory(directory, files=files))
     ]
     if found:
         _log.warn(

@@ -54,7 +54,7 @@ def read_from_first_usable_snapshot(
         return (index, term), recovered
 
     snapshots = sorted({_NO_SNAPSHOT, *wal.snapshots()})
-    before = [one for one in snapshots if one[0] < start]
+    before = [snapshot for snapshot in snapshots if snapshot[0] < start]
     for snapshot in [*before[-1:], *snapshots[:-1]]:
         try:
             return read_unbroken(*snapshot)
@@ -77,14 +77,14 @@ def read_committed_entries(
     """Return a range of entries of any WAL, as `IReadOnlyWALFactory.read_committed_entries` does."""
     if (factory := IReadOnlyWALFactory(wal.factory, None)) is not None:
         return factory.read_committed_entries(wal.files, wal.directory, first_index, last, bytes_max)
-    start = max((one for one in wal.snapshots() if one[0] < first_index), default=_NO_SNAPSHOT)
+    start = max((snapshot for snapshot in wal.snapshots() if snapshot[0] < first_index), default=_NO_SNAPSHOT)
     try:
         recovered = _read(wal, *start)
     except WALSnapshotError:
         return []  # purged
     entries = [entry for entry in recovered.entries if first_index <= entry.index <= last[0]]
     # A snapshot from the leader replaces uncommitted entries without overwriting them.  Their terms differ.
-    terms = dict([*(one[:2] for one in recovered.snapshots), last])
+    terms = dict([*(snapshot[:2] for snapshot in recovered.snapshots), last])
     is_usable = (
         len(entries) == last[0] - first_index + 1
         and all(terms.get(entry.index, entry.term) == entry.term for entry in entries)

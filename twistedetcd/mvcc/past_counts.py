@@ -41,8 +41,10 @@ class PastCounts:
     def find_previous_page(self, key: bytes, end: bytes, revision: int) -> CountedRange | None:
         """Return the smallest counted range that contains a nonempty range, and shares its start or end."""
         candidates = [
-            one
-            for one in self._ranges
-            if one.revision == revision and (one.key == key or one.end == end) and one.contains(key, end)
+            counted
+            for counted in self._ranges
+            if counted.revision == revision
+            and (counted.key == key or counted.end == end)
+            and counted.contains(key, end)
         ]
-        return min(candidates, key=lambda one: one.key_count, default=None)
+        return min(candidates, key=lambda counted: counted.key_count, default=None)

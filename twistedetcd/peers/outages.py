@@ -29,5 +29,5 @@ def log_unreachable_peer(log: Logger, member: int, url: str, reason: str) -> Non
     Members never start or stop at the same moment, so a peer that is not running is routine.  If that lasts,
     the member warns that it is not ready, has no leader, or has lost its fault tolerance.
     """
-    warn = routine(log.warn) if any(one in reason for one in _NOT_RUNNING_REASONS) else log.warn
+    warn = routine(log.warn) if any(text in reason for text in _NOT_RUNNING_REASONS) else log.warn
     warn("cannot reach member {peer} at {url}: {reason}", peer=f"{member:x}", url=url, reason=reason)

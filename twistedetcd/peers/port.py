@@ -172,7 +172,9 @@ class PeerPortFactory(Factory):
             self.idle_connections.evict_oldest()
         if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
             self.log_rejection(addr, f"too many open connections (limit {PEER_PORT_CONNECTIONS_MAX})")
-            oldest = next((one for one in self.connections if not one.is_from_member), None)
+            oldest = next(
+                (connection for connection in self.connections if not connection.is_from_member), None
+            )
             if oldest is None:
                 return None
             # A flood cannot lock a member out: its handshake arrives before its connection is the oldest.

@@ -291,7 +291,9 @@ def _end_stalled_readers(
     """Free memory of a whole port, for which gRPC streams and HTTP/1.1 connections compete alike."""
     stalled: list[tuple[Call | ConnectionBacklog, UnreadOutput]]
     stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-    stalled += [(one, one) for one in backlogs if one.may_be_ended]  # It is both stream and queue.
+    stalled += [
+        (backlog, backlog) for backlog in backlogs if backlog.may_be_ended
+    ]  # It is both stream and queue.
     for stream in choose_streams_to_end(stalled, needed_bytes):
         if isinstance(stream, ConnectionBacklog):
             stream.end()

@@ -219,7 +219,9 @@ def _interfaces_to_bind(host: str, port: int, addresses: Sequence[Address]) -> l
     if host not in _OPPOSITE_IP_FAMILY_WILDCARD:
         return ["127.0.0.1" if host == "localhost" else host]
     other = _OPPOSITE_IP_FAMILY_WILDCARD[host]
-    is_other_listed = any(one.port == port and (":" in one.host) == (":" in other) for one in addresses)
+    is_other_listed = any(
+        address.port == port and (":" in address.host) == (":" in other) for address in addresses
+    )
     return [host] if is_other_listed else ["0.0.0.0", "::"]
 
 

@@ -176,7 +176,7 @@ class ResolvingEndpoint:
         # Twisted's HostnameEndpoint does the same, but installs the global reactor as a side effect.
         try:
             _, protocol = await race(
-                [Deferred.fromCoroutine(connect_to_address(*one)) for one in enumerate(hosts)]
+                [Deferred.fromCoroutine(connect_to_address(*attempt)) for attempt in enumerate(hosts)]
             )
         except FailureGroup as group:
             failures = group.failures
@@ -185,6 +185,6 @@ class ResolvingEndpoint:
         else:
             return protocol
         # Raised out here, because the group would become the context of its own member, which is a cycle.
-        if any(one.check(CancelledError, ConnectingCancelledError) for one in failures):
+        if any(failure.check(CancelledError, ConnectingCancelledError) for failure in failures):
             raise CancelledError
         return failures[-1].raiseException()

@@ -249,7 +249,7 @@ class ApplierKit(_TestCaseBase):
         for request in self.requests():
             if request.kind == kinds.TXN:
                 apart = request._replace(message=unpack_txn(request.message))
-                results = [self._apply_all([one])[0] for one in (request, apart)]
+                results = [self._apply_all([variant])[0] for variant in (request, apart)]
                 self.assertEqual(results[0], results[1])
 
     def test_what_members_need(self) -> None:

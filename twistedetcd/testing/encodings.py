@@ -149,7 +149,7 @@ def _encode_wrong_type_field(random: Random, number: int, excluded_type: int | N
         _WIRE_TYPE_DELIMITED: b"\x01x",
         _WIRE_TYPE_FIXED32: bytes(4),
     }
-    wire_type = random.choice([one for one in bodies if one != excluded_type])
+    wire_type = random.choice([body for body in bodies if body != excluded_type])
     return varint(number << 3 | wire_type) + bodies[wire_type]
 
 

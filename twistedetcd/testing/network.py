@@ -268,12 +268,12 @@ class SimulatedNetwork:
             ways: Which traffic to drop, as seen from ``inside``: ``both``, ``in`` or ``out``.
         """
         outside = list(outside)
-        for one in inside:
+        for member_id in inside:
             for other in outside:
                 if ways != "in":
-                    self.cut(one, other)
+                    self.cut(member_id, other)
                 if ways != "out":
-                    self.cut(other, one)
+                    self.cut(other, member_id)
 
     def heal(self) -> None:
         """Remove partitions and per-direction faults; default faults, delays and holds remain."""

@@ -156,8 +156,8 @@ def _read_state(client: Client) -> dict[str, dict[Any, Any]]:
     leases = client.call("/etcdserverpb.Lease/LeaseLeases", rpc.LeaseLeasesRequest()).leases
     history = client.call("/etcdserverpb.Maintenance/HashKV", rpc.HashKVRequest())
     return {
-        "keys": {one.key: (one.value, one.lease) for one in records},
-        "leases": {one.ID: True for one in leases},
+        "keys": {record.key: (record.value, record.lease) for record in records},
+        "leases": {lease.ID: True for lease in leases},
         "users": {user: client.user_roles(user) for user in client.users()},
         "roles": {role: client.role_permissions(role) for role in client.roles()},
         "history": {"revision": history.header.revision, "hash": history.hash},

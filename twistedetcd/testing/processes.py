@@ -46,7 +46,7 @@ class MemberProcess:
 
 
 def _find_member_id(client: sync.Client, member: MemberProcess) -> int:
-    return next((one.ID for one in client.members() if member.peer_url in one.peerURLs), 0)
+    return next((listed.ID for listed in client.members() if member.peer_url in listed.peerURLs), 0)
 
 
 class ProcessCluster:
@@ -87,7 +87,7 @@ class ProcessCluster:
             f"--name={member.name}",
             f"--data-dir={member.data_dir}",
             f"--initial-advertise-peer-urls={member.peer_url}",
-            "--initial-cluster=" + ",".join(f"{one.name}={one.peer_url}" for one in self.members),
+            "--initial-cluster=" + ",".join(f"{seed.name}={seed.peer_url}" for seed in self.members),
         ]
         with member.log.open("ab") as log:
             return subprocess.Popen(
@@ -199,7 +199,7 @@ class ProcessCluster:
         return "\n".join(
             f"{member.name}: {line}"
             for member in self.members
-            for line in [one for one in member.read_log().splitlines() if '"level":"info"' not in one][
+            for line in [line for line in member.read_log().splitlines() if '"level":"info"' not in line][
                 -_LOG_LINES_SHOWN:
             ]
         )

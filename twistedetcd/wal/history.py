@@ -26,7 +26,7 @@ def read_committed_entries(
         elif (entry := decode_entry(data)).index <= last_index:
             # A new leader overwrites everything from the index of its entry.
             position = max(0, entry.index - first_index)
-            size_bytes -= sum(len(one.data) for one in entries[position:])
+            size_bytes -= sum(len(entry.data) for entry in entries[position:])
             del entries[position:]
             if entry.index == first_index + len(entries):
                 entries.append(entry)

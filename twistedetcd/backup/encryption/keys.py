@@ -40,13 +40,15 @@ class BackupKeys:
 
     def __init__(self, secrets: Sequence[str], path: str = "") -> None:
         _require_library()
-        self._identities = [pyrage.x25519.Identity.from_str(one) for one in secrets]
-        self.ids = tuple(dict.fromkeys(str(one.to_public())[:KEY_ID_LENGTH] for one in self._identities))
+        self._identities = [pyrage.x25519.Identity.from_str(secret) for secret in secrets]
+        self.ids = tuple(
+            dict.fromkeys(str(identity.to_public())[:KEY_ID_LENGTH] for identity in self._identities)
+        )
         self.path = path
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The rehearsal's child process receives the keys through a pipe."""
-        return BackupKeys, ([str(one) for one in self._identities], self.path)
+        return BackupKeys, ([str(identity) for identity in self._identities], self.path)
 
     def wrap(self, target: Target) -> Target:
         """Add encryption to a target.  Retries belong below it, so that a broken download resumes."""

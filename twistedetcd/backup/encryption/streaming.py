@@ -26,7 +26,7 @@ class ChunkReader(RawIOBase):
     """A file that cannot seek, with the content of an iterable.  Reading raises the iterable's errors."""
 
     def __init__(self, chunks: Iterable[bytes | memoryview]) -> None:
-        self._chunks = (memoryview(one) for one in chunks if one)
+        self._chunks = (memoryview(chunk) for chunk in chunks if chunk)
         self._unread = memoryview(b"")
 
     def readable(self) -> bool:

@@ -60,7 +60,8 @@ def _has_twin(member: Member, results: Sequence[EndpointCluster]) -> bool:
     defaults have the same ones.  One member at two addresses gives the same description of itself at both.
     """
     return any(
-        one.member is not None and one.member.ID == member.ID and one.member != member for one in results
+        result.member is not None and result.member.ID == member.ID and result.member != member
+        for result in results
     )
 
 

@@ -54,7 +54,7 @@ class CertificateSurvey:
         what = f"the {'peer' if is_peer else 'server'} certificate of member {member_name} at {url}"
         try:
             presented = self._dial(url).get_peer_cert_chain() or ()
-            chain = [Certificate.from_openssl(one) for one in presented]
+            chain = [Certificate.from_openssl(certificate) for certificate in presented]
             if is_peer and _is_issued_by(chain[0], chain[0]) and not self._has_known_ca(chain):
                 self.warnings.append(f"not checked: {what}: it is self-signed, as with --peer-auto-tls")
             else:
@@ -68,7 +68,11 @@ class CertificateSurvey:
 
     def _has_known_ca(self, chain: Sequence[Certificate]) -> bool:
         trusted = read_certificates(path) if (path := self._settings["cacert"]) else []
-        return any(one.encoded == ca.encoded or _is_issued_by(one, ca) for one in chain for ca in trusted)
+        return any(
+            certificate.encoded == ca.encoded or _is_issued_by(certificate, ca)
+            for certificate in chain
+            for ca in trusted
+        )
 
     def _check(self, what: str, chain: Sequence[Certificate], verify: Callable[[str], str]) -> None:
         """Record the outcome of ``verify``, which maps a CA file to the reason for a rejection."""
@@ -140,7 +144,7 @@ class _HandshakeError(Exception):
 def _top_of(chain: Sequence[Certificate]) -> Certificate:
     """Follow the issuers of the first certificate as far as they are presented."""
     top, *rest = chain
-    while issuer := next((one for one in rest if _is_issued_by(top, one)), None):
+    while issuer := next((certificate for certificate in rest if _is_issued_by(top, certificate)), None):
         rest.remove(top := issuer)
     return top
 

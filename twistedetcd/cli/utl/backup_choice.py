@@ -18,10 +18,14 @@ from twistedetcd.errors import BackupError
 
 def choose_history(source: BackupSource, point: RestorePoint) -> BackupHistory:
     """Return the history of ``--timeline`` or the current one, or raise `BackupError`."""
-    histories = [one for one in source.histories if set(one.timelines) & set(source.selected_timelines)]
-    usable = [one for one in histories if one.has_snapshot]
+    histories = [
+        candidate
+        for candidate in source.histories
+        if set(candidate.timelines) & set(source.selected_timelines)
+    ]
+    usable = [candidate for candidate in histories if candidate.has_snapshot]
     if len(usable) > 1 and source.is_timeline_named:
-        directories = ", ".join(one.timeline.directory for one in source.selected_timelines)
+        directories = ", ".join(coverage.timeline.directory for coverage in source.selected_timelines)
         raise BackupError(f"{directories} have one ID, but differ; give one of them as the source")
     if len(usable) > 1:
         if (current := source.current_history) is None:
@@ -30,11 +34,11 @@ def choose_history(source: BackupSource, point: RestorePoint) -> BackupHistory:
                 f"Choose a --timeline with `{source.list_command}`"
             )
         # A restore without a bump reuses revisions, so a second attempt may mean those from before the first.
-        for one in usable:
-            if source.standing_of(one).state is State.REPLACED and _has_point(one, point):
+        for candidate in usable:
+            if source.standing_of(candidate).state is State.REPLACED and _has_point(candidate, point):
                 raise BackupError(
                     "an earlier history has the requested point; "
-                    f"give --timeline={one.timelines[0].timeline.id} for that one, "
+                    f"give --timeline={candidate.timelines[0].timeline.id} for that one, "
                     f"or --timeline={current.timelines[0].timeline.id} for the current one"
                 )
         source.print_notice(
@@ -50,11 +54,13 @@ def choose_history(source: BackupSource, point: RestorePoint) -> BackupHistory:
 
 def _has_point(history: BackupHistory, point: RestorePoint) -> bool:
     """Return whether a history's ranges include a revision or a time.  The latest state is neither."""
-    ranges = [one for coverage in history.timelines for one in coverage.ranges]
+    ranges = [restorable for coverage in history.timelines for restorable in coverage.ranges]
     if point.time_ms is not None:
-        return any(start <= point.time_ms <= end for one in ranges for start, end in one.times)
+        return any(start <= point.time_ms <= end for restorable in ranges for start, end in restorable.times)
     if point.revision is not None:
-        return any(one.first_revision <= point.revision <= one.last_revision for one in ranges)
+        return any(
+            restorable.first_revision <= point.revision <= restorable.last_revision for restorable in ranges
+        )
     return False
 
 
@@ -66,7 +72,7 @@ def plan_attempts(
         yield from plan_restores(history, point, source.warn)
         return
     best = history.timelines[0]
-    named = next(one for one in history.timelines if one in source.selected_timelines)
+    named = next(coverage for coverage in history.timelines if coverage in source.selected_timelines)
     # The end of a timeline that stopped early is a point of its own, which the others must not replace.
     has_alternatives = point != RestorePoint() or (
         named.timeline.last_index >= best.timeline.last_index
@@ -86,4 +92,8 @@ def plan_attempts(
                 source.warn(f"this timeline lacks later writes; use --timeline={describe_end(best)}")
         yield named, plan
     if has_alternatives:
-        yield from (one for one in plan_restores(history, point, source.warn) if one[0] is not named)
+        yield from (
+            alternative
+            for alternative in plan_restores(history, point, source.warn)
+            if alternative[0] is not named
+        )

@@ -33,31 +33,31 @@ def format_histories(source: BackupSource) -> Iterator[str]:
     """Yield the lines of the table and the commands, unless there is nothing to choose."""
     if len(source.histories) == 1 and not source.standings[0].timeline_to_keep:
         return
-    rows = sorted((_read_row(source, one) for one in source.histories), key=lambda one: one.start_ms)
+    rows = sorted((_read_row(source, history) for history in source.histories), key=lambda row: row.start_ms)
     yield ""
     yield format_table(_HEADERS, map(_format_cells, rows))
     yield "To restore a history by hand, give its timeline to `backup restore` with --timeline."
-    if not (choices := [one for one in rows if one.standing.timeline_to_keep and one.has_snapshot]):
+    if not (choices := [row for row in rows if row.standing.timeline_to_keep and row.has_snapshot]):
         return
     if not source.is_top_of_target:
         yield "To choose one for an automatic restore, give the value of --backup-to as the source."
-    elif missing_key := next(filter(None, (one.standing.missing_key for one in choices)), ""):
+    elif missing_key := next(filter(None, (row.standing.missing_key for row in choices)), ""):
         yield f"No history can be chosen yet: {ask_for_key(missing_key, 'give that key with --key-file')}."
     else:
         yield from _format_choices(source, choices)
 
 
 def _format_choices(source: BackupSource, choices: Sequence[_Row]) -> Iterator[str]:
-    is_reversal = all(one.standing.state is State.REJECTED for one in choices)
+    is_reversal = all(row.standing.state is State.REJECTED for row in choices)
     yield ""
     yield f"To {'change' if is_reversal else 'choose'} the history that an automatic restore gives:"
     yield "1. If members run on another history, stop them and move their data aside."
     yield "2. Run the command for the history that you want. It deletes no backup, and can be reversed."
     # An operator in a hurry runs the first command, so an accidental empty start must not come first.
     # Such a history has no ancestors, and begins after the one that was lost.
-    for one in sorted(choices, key=lambda one: (not one.has_ancestors, one.start_ms)):
-        flag = f"--timeline={one.standing.timeline_to_keep}"
-        yield f"   For the one that {describe_end(one.facts)}:"
+    for row in sorted(choices, key=lambda row: (not row.has_ancestors, row.start_ms)):
+        flag = f"--timeline={row.standing.timeline_to_keep}"
+        yield f"   For the one that {describe_end(row.facts)}:"
         yield f"     {format_backup_command('keep', source.location, source.key_file, flag)}"
     yield "3. Start the members that you have stopped."
 

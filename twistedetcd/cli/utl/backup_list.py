@@ -55,8 +55,8 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
         if coverage.timeline.is_copy:
             source.print_notice(f"{coverage.timeline.directory} is a copy of timeline {coverage.timeline.id}")
         rows += [
-            _build_row(coverage, one, coverage is recommended, source.highest_revision)
-            for one in coverage.ranges
+            _build_row(coverage, restorable, coverage is recommended, source.highest_revision)
+            for restorable in coverage.ranges
         ]
     if current is None:
         source.warn(f"{UNCLEAR_CHOICE}: a member that lost its data starts an empty history")
@@ -73,18 +73,18 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
 
 def _describe_keys(source: BackupSource) -> Iterator[str]:
     """Say which timelines need each key, and which are plain, unless nothing is encrypted."""
-    used = sorted(one.key_id for one in source.listed if one.key_id)
+    used = sorted(timeline.key_id for timeline in source.listed if timeline.key_id)
     if not (key_ids := dict.fromkeys((*key_ids_of(source.target), *used))):
         return
-    if any(one.target_root is None for one in source.listed):
+    if any(timeline.target_root is None for timeline in source.listed):
         yield "to see which keys are needed, give the value of --backup-to as the source"
         return
     for key_id in key_ids:
-        if ids := [one.id for one in source.listed if one.key_id == key_id]:
+        if ids := [timeline.id for timeline in source.listed if timeline.key_id == key_id]:
             yield f"key {key_id} is needed for these timelines: {', '.join(ids)}"
         else:
             yield f"key {key_id} is not needed for any timeline in {source.location}"
-    if ids := [one.id for one in source.listed if not one.key_id]:
+    if ids := [timeline.id for timeline in source.listed if not timeline.key_id]:
         yield f"these timelines are not encrypted: {', '.join(ids)}"
 
 

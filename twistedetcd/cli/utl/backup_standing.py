@@ -52,7 +52,7 @@ def find_standings(whole: TargetFacts, clusters: Sequence[TargetFacts]) -> list[
         whole: The facts about all clusters together.
         clusters: What a member of each cluster would see.
     """
-    losses = [Situation(target=one) for one in clusters]
+    losses = [Situation(target=facts) for facts in clusters]
     standings = []
     for position, history in enumerate(whole.histories):
         # The members of one history can have different seeds, as after one has joined a static cluster.
@@ -81,8 +81,8 @@ def _find_state(
         if successor := loss.successor_of(own):
             return Standing(State.REPLACED, successor.timeline_ids[0])
     # A choice also rejects a drill with another token, unless that was chosen for its own cluster.
-    is_kept = any(one.kept_timeline_id in history.timeline_ids for one in whole.keeps)
-    keeps = [one for loss, _ in views for one in loss.target.keeps] if is_kept else whole.keeps
+    is_kept = any(keep.kept_timeline_id in history.timeline_ids for keep in whole.keeps)
+    keeps = [keep for loss, _ in views for keep in loss.target.keeps] if is_kept else whole.keeps
     if any(map(history.is_replaced_by_keep, keeps)):
         return Standing(State.REJECTED)
     if any(_would_restore(loss, own) for loss, own in views):

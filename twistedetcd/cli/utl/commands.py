@@ -244,7 +244,7 @@ UTL_TOOL: CommandLineTool = CommandLineTool(
             "w",
         ),
     ),
-    [*(one.name for one in COMMANDS if " " not in one.name), "version", "help", "completion"],
+    [*(command.name for command in COMMANDS if " " not in command.name), "version", "help", "completion"],
     lambda word: COMMANDS + build_builtin_commands(UTL_TOOL),
-    tuple(flag for one in COMMANDS for flag in one.flags if flag.kind.is_switch),
+    tuple(flag for command in COMMANDS for flag in command.flags if flag.kind.is_switch),
 )

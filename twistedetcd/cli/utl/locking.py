@@ -20,7 +20,7 @@ def holding_data_directories(*data_dirs: str) -> Iterator[None]:
     """
     with ExitStack() as locks:
         # A second lock on the same directory would conflict with the first.
-        for data_dir in {os.path.realpath(one): one for one in data_dirs}.values():
+        for data_dir in {os.path.realpath(path): path for path in data_dirs}.values():
             lock = locks.enter_context(closing(DirectoryLock(data_dir)))
             try:
                 with suppress(DirectoryNotLockableError):  # The locks on the store and the WAL remain.

@@ -67,7 +67,7 @@ def as_owner(outputs: Sequence[str], inputs: Sequence[str] = (), warns: bool = T
         if not os.geteuid() and (user := User.owner_of(_nearest_existing(outputs[0]))).uid:
             code = [sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), __file__]
             needs = [(_nearest_existing(path), os.W_OK, "write to") for path in outputs]
-            read_paths = [*(path for one in inputs for path in _with_files(one)), *code]
+            read_paths = [*(path for source in inputs for path in _with_files(source)), *code]
             needs += [(path, os.R_OK, "read") for path in read_paths if paths.exists(path)]
             if obstacle := _become(user, needs, stack):
                 stack.close()

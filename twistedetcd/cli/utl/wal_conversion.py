@@ -88,7 +88,7 @@ def _require_clear_type(directory: DataDirectory) -> None:
     """Raise `MemberError` if the type would be a guess, since the wrong plugin may read wrong entries."""
     if recorded_wal_type(directory.files, directory.wal):
         return
-    names = [one.factory.name for one in claiming_wals(directory.files, directory.wal)]
+    names = [claim.factory.name for claim in claiming_wals(directory.files, directory.wal)]
     if len(names) > 1:
         raise MemberError(
             f"the types {' and '.join(names)} claim the WAL in {directory.wal}, and none is recorded: run "

@@ -106,7 +106,7 @@ class Claim:
         )
         self._raise_if_withdrawn()
         records = response.responses[-1].response_range.kvs
-        claim = next((one for one in records if one.lease == self.lease.id), None)
+        claim = next((record for record in records if record.lease == self.lease.id), None)
         if claim is None:
             if self._sent_txn_count > 1:  # an earlier one may still claim a job: start again with a new lease
                 raise JobLostError

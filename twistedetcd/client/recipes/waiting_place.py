@@ -46,7 +46,7 @@ class WaitingPlace:
     @staticmethod
     def resume_reserved(client: twistedetcd.EtcdClient, line_name: bytes) -> WaitingPlace | None:
         """Return a place that the client has reserved in a line, if any, and end the reservation."""
-        place = next((one for one in client._reserved_places if one._line_name == line_name), None)
+        place = next((place for place in client._reserved_places if place._line_name == line_name), None)
         if place is not None:
             client._reserved_places.pop(place).cancel()
         return place

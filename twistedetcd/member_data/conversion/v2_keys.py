@@ -39,7 +39,7 @@ def v2_keys(snapshot: Snapshot, entries: Iterable[Entry]) -> list[str]:
             elif request.Method == "DELETE" and not (request.PrevValue or request.PrevIndex):
                 paths.discard(path)
                 if request.Recursive:
-                    paths = {one for one in paths if not one.startswith(f"{path}/")}
+                    paths = {other for other in paths if not other.startswith(f"{path}/")}
     except (DecodeError, KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"malformed v2 data: {error!r}") from error
     return sorted(

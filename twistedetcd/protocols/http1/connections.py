@@ -149,7 +149,9 @@ class IdleConnections:
         A request that arrives later is never read, so it is not applied.  If all are skipped, one whose
         response is overdue is reset, because clients that never read would keep their slots forever.
         """
-        oldest = next((one for one in self._connections if not has_pending_io(one.transport)), None)
+        oldest = next(
+            (connection for connection in self._connections if not has_pending_io(connection.transport)), None
+        )
         if oldest is None:
             return self._reset_overdue()
         self.discard(oldest)

@@ -113,7 +113,7 @@ def set_alpn_preference(context: SSL.Context, preferred: tuple[bytes, ...]) -> N
     except AttributeError, TypeError:
         context.set_alpn_select_callback(
             lambda _, offered: next(
-                (one for one in preferred if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS
+                (protocol for protocol in preferred if protocol in offered), SSL.NO_OVERLAPPING_PROTOCOLS
             )
         )
 

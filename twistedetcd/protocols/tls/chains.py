@@ -263,7 +263,7 @@ class ChainVerifier:
             return self._accept(chain._replace(deviation=f"an unused certificate is malformed: {error}"))
         if self._rules.is_client and self._rules.revoked.revokes_presented(certificate):
             return _reject_revoked(certificate)
-        if chain.deviation or any(certificate.encoded == one.encoded for one in chain.certificates):
+        if chain.deviation or any(certificate.encoded == listed.encoded for listed in chain.certificates):
             return None
         return self._accept(chain._replace(deviation=find_syntax_deviation(certificate)))
 

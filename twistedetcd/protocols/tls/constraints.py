@@ -47,13 +47,18 @@ def _allows_role(certificate: Certificate, is_client: bool) -> bool:
 def name_constraints(ca: Certificate, *tags: int) -> list[der.Element]:
     """Return the subtrees that a CA permits or excludes; with ``tags``, only those in the given lists."""
     lists = ca.extension_items(ExtensionOID.NAME_CONSTRAINTS)
-    return [subtree.first() for one in lists if not tags or one.tag in tags for subtree in one.children()]
+    return [
+        subtree.first()
+        for subtrees in lists
+        if not tags or subtrees.tag in tags
+        for subtree in subtrees.children()
+    ]
 
 
 def has_unknown_name_constraints(ca: Certificate) -> bool:
     """Return whether a CA has name constraints that `find_violation` does not enforce."""
     lists = ca.extension_items(ExtensionOID.NAME_CONSTRAINTS)
-    subtrees = (subtree.children() for one in lists for subtree in one.children())
+    subtrees = (subtree.children() for subtrees in lists for subtree in subtrees.children())
     return any(base.tag not in NAME_KINDS or bounds for base, *bounds in subtrees)
 
 
@@ -61,15 +66,19 @@ def _permits_names(ca: Certificate, issued: Sequence[Certificate]) -> bool:
     permitted, excluded = name_constraints(ca, _PERMITTED_TAG), name_constraints(ca, _EXCLUDED_TAG)
     if not (permitted or excluded):
         return True
-    listed = (name for one in issued for name in one.extension_items(ExtensionOID.SUBJECT_ALTERNATIVE_NAME))
+    listed = (
+        name
+        for certificate in issued
+        for name in certificate.extension_items(ExtensionOID.SUBJECT_ALTERNATIVE_NAME)
+    )
     names = [name for name in listed if name.tag in NAME_KINDS]
     if len(names) * (len(permitted) + len(excluded)) > _NAME_COMPARISONS_MAX:
         raise ValueError("too many names and name constraints")
     for name in names:
-        matches = [_is_within(name, one.content) for one in permitted if one.tag == name.tag]
+        matches = [_is_within(name, subtree.content) for subtree in permitted if subtree.tag == name.tag]
         if matches and not any(matches):
             return False
-        if any(_overlaps(name, one.content) for one in excluded if one.tag == name.tag):
+        if any(_overlaps(name, subtree.content) for subtree in excluded if subtree.tag == name.tag):
             return False
     return True
 
@@ -118,7 +127,9 @@ def _satisfies_policies(path: Sequence[Certificate]) -> bool:
     optional = mappable = wildcards = len(path) + 1
     for depth, certificate in reversed(list(enumerate(path))):
         is_counted = not (depth and certificate.is_self_issued)
-        listed = {one.first().oid() for one in certificate.extension_items(ExtensionOID.CERTIFICATE_POLICIES)}
+        listed = {
+            policy.first().oid() for policy in certificate.extension_items(ExtensionOID.CERTIFICATE_POLICIES)
+        }
         has_policies = has_policies and bool(listed)  # Go ignores mappings once a certificate lists none
         inherited = valid if _ANY_POLICY in listed and (wildcards > 0 or not is_counted) else set()
         valid = inherited | {policy for policy in listed - {_ANY_POLICY} if valid & {policy, _ANY_POLICY}}
@@ -131,7 +142,7 @@ def _satisfies_policies(path: Sequence[Certificate]) -> bool:
             valid = (valid - {old for old, _ in mappings}) | mapped
         if is_counted:
             optional, mappable, wildcards = optional - 1, mappable - 1, wildcards - 1
-        limits = {one.tag: one.integer() for one in certificate.extension_items(restricting[0])}
+        limits = {item.tag: item.integer() for item in certificate.extension_items(restricting[0])}
         optional = min(optional, limits.get(_REQUIRE_POLICY_TAG, optional))
         mappable = min(mappable, limits.get(_INHIBIT_MAPPING_TAG, mappable))
         if limit := certificate.extension(ExtensionOID.INHIBIT_ANY_POLICY):

@@ -95,9 +95,16 @@ _FIRST_CHOICE_TAG = der.CONTEXT | der.CONSTRUCTED
 @lru_cache(maxsize=32)  # this takes longer than the rest of a handshake's checks
 def find_chain_deviation(chain: tuple[Certificate, ...]) -> str:
     """Describe the first deviation of a verified chain, which ends with its trusted certificate, if any."""
-    checks = [(one, check(one)) for one in chain for check in (_syntax_deviations, _usage_deviations)]
+    checks = [
+        (certificate, check(certificate))
+        for certificate in chain
+        for check in (_syntax_deviations, _usage_deviations)
+    ]
     checks += [(issued, _issuance_deviations(issued, ca)) for issued, ca in pairwise(chain)]
-    checks += [(one, _unmatchable_names(one, chain[depth + 1 :])) for depth, one in enumerate(chain)]
+    checks += [
+        (certificate, _unmatchable_names(certificate, chain[depth + 1 :]))
+        for depth, certificate in enumerate(chain)
+    ]
     return next(filter(None, (_describe_first(*check) for check in checks)), "")
 
 
@@ -148,9 +155,9 @@ def _syntax_deviations(certificate: Certificate) -> Iterator[str]:
 
 
 def _limited_oids(certificate: Certificate) -> Iterator[str]:
-    yield from (one.oid for one in certificate.extensions)
+    yield from (extension.oid for extension in certificate.extensions)
     yield from (oid for name in (certificate.subject, certificate.issuer) for oid, _ in name_attributes(name))
-    yield from (one.oid() for one in certificate.extension_items(ExtensionOID.EXTENDED_KEY_USAGE))
+    yield from (usage.oid() for usage in certificate.extension_items(ExtensionOID.EXTENDED_KEY_USAGE))
     for access in certificate.extension_items(ExtensionOID.AUTHORITY_INFORMATION_ACCESS):
         yield access.first().oid()
 
@@ -163,29 +170,33 @@ def _key_syntax_deviations(certificate: Certificate) -> Iterator[str]:
         if curve.oid() not in _NIST_CURVES or not key.content.startswith(_UNCOMPRESSED_POINT):
             yield "an elliptic curve key that is compressed or not on a NIST curve"
     elif kind.oid() == _RSA_KEY:
-        modulus, exponent = (one.integer() for one in der.read(key.content, 1).children())
-        if [one.encoded for one in parameters] != [b"\x05\x00"] or min(modulus, exponent) <= 0:
+        modulus, exponent = (number.integer() for number in der.read(key.content, 1).children())
+        if [parameter.encoded for parameter in parameters] != [b"\x05\x00"] or min(modulus, exponent) <= 0:
             yield "a malformed RSA key"
         if modulus.bit_length() > _RSA_BITS_MAX or exponent.bit_length() > _RSA_EXPONENT_BITS_MAX:
             yield "an RSA key with too large a modulus or exponent"
 
 
 def _extension_syntax_deviations(certificate: Certificate) -> Iterator[str]:
-    if len({one.oid for one in certificate.extensions}) < len(certificate.extensions):
+    if len({extension.oid for extension in certificate.extensions}) < len(certificate.extensions):
         yield "a duplicate extension"
     for oid, is_critical, encoded in certificate.extensions:
         if tag := _TAG_BY_KNOWN_EXTENSION.get(oid):
             value = der.read(encoded)
             if value.tag != tag or not value.is_canonical() or (is_critical and oid in _NEVER_CRITICAL):
                 yield f"a malformed extension {oid}"
-    policies = [one.first().oid() for one in certificate.extension_items(ExtensionOID.CERTIFICATE_POLICIES)]
+    policies = [
+        policy.first().oid() for policy in certificate.extension_items(ExtensionOID.CERTIFICATE_POLICIES)
+    ]
     if len(set(policies)) < len(policies):
         yield "a duplicate policy"
     for listing in (ExtensionOID.AUTHORITY_INFORMATION_ACCESS, ExtensionOID.POLICY_MAPPINGS):
-        if any(one.first().tag != der.OBJECT_IDENTIFIER for one in certificate.extension_items(listing)):
+        if any(item.first().tag != der.OBJECT_IDENTIFIER for item in certificate.extension_items(listing)):
             yield f"a malformed extension {listing.dotted_string}"
     for point in certificate.extension_items(ExtensionOID.CRL_DISTRIBUTION_POINTS):
-        if any(one.first().tag != one.tag for one in point.children() if one.tag == _FIRST_CHOICE_TAG):
+        if any(
+            field.first().tag != field.tag for field in point.children() if field.tag == _FIRST_CHOICE_TAG
+        ):
             yield "a CRL distribution point with a relative name"
 
 
@@ -216,7 +227,7 @@ def _looks_like_ip(host: bytes) -> bool:
 def _usage_deviations(certificate: Certificate) -> Iterator[str]:
     if certificate.key_info.first().first().oid() not in (_RSA_KEY, _EC_KEY, _ED25519_KEY):
         yield "a key type other than RSA, ECDSA and Ed25519"
-    critical = {one.oid for one in certificate.extensions if one.is_critical}
+    critical = {extension.oid for extension in certificate.extensions if extension.is_critical}
     for oid in sorted(critical - _TAG_BY_KNOWN_EXTENSION.keys()):
         yield f"the unsupported critical extension {oid}"
     if ExtensionOID.SUBJECT_ALTERNATIVE_NAME.dotted_string in critical and NAME_KINDS.isdisjoint(
@@ -243,10 +254,10 @@ def _is_supported_signature(algorithm: der.Element) -> bool:
         return oid in _SIGNATURES
     # Go requires one SHA-2 hash for the message and the mask, and a salt of that hash's size.
     _, parameters = algorithm.children()
-    match [one.first() for one in parameters.children()]:
+    match [field.first() for field in parameters.children()]:
         case [digest, mask, salt]:
             _, mask_digest = mask.children()
-            sizes = {_BYTES_BY_SHA2_HASH.get(one.first().oid()) for one in (digest, mask_digest)}
+            sizes = {_BYTES_BY_SHA2_HASH.get(algorithm.first().oid()) for algorithm in (digest, mask_digest)}
             return sizes == {salt.integer()}
     return False
 

@@ -110,7 +110,7 @@ class Certificate:
     def extension(self, oid: x509.ObjectIdentifier) -> der.Element | None:
         """Return the value of an extension, if the certificate has it."""
         dotted = oid.dotted_string
-        values = [one.value for one in self.extensions if one.oid == dotted]
+        values = [extension.value for extension in self.extensions if extension.oid == dotted]
         if len(values) > 1:
             raise ValueError(f"duplicate extension {dotted}")
         return der.read(values[0]) if values else None

@@ -33,7 +33,10 @@ def read_system_cas() -> list[bytes]:
     """
     listed = os.environ.get("SSL_CERT_DIR")
     directories = filter(None, listed.split(os.pathsep)) if listed else SYSTEM_CA_DIRECTORIES
-    contents = [_read_bundle(), *(content for one in directories for content in _read_files(Path(one)))]
+    contents = [
+        _read_bundle(),
+        *(content for directory in directories for content in _read_files(Path(directory))),
+    ]
     return list(dict.fromkeys(pem for content in contents for pem in _CERTIFICATE_PATTERN.findall(content)))
 
 

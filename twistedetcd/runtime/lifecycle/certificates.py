@@ -50,7 +50,7 @@ class CertificateReport(NamedTuple):
     def expiry_by_flag(self) -> Mapping[str, float]:
         """The Unix time at which the first certificate of each file expires."""
         return {
-            file.flag: min(one.not_valid_after_utc for one in file.certificates).timestamp()
+            file.flag: min(certificate.not_valid_after_utc for certificate in file.certificates).timestamp()
             for file in self.files
         }
 
@@ -113,8 +113,10 @@ def _paths_of(options: TLSOptions) -> Iterator[str]:
 
 def _read_file(flag: str, path: str) -> CertificateFile:
     """Leave out a certificate that the same file also has in a renewed form, with the same name and key."""
-    by_expiry = sorted(read_certificates(path), key=lambda one: one.not_valid_after_utc)
-    return CertificateFile(flag, path, list({_identity_of(one): one for one in by_expiry}.values()))
+    by_expiry = sorted(read_certificates(path), key=lambda certificate: certificate.not_valid_after_utc)
+    return CertificateFile(
+        flag, path, list({_identity_of(certificate): certificate for certificate in by_expiry}.values())
+    )
 
 
 def _identity_of(certificate: Certificate) -> Hashable:
@@ -132,9 +134,9 @@ def certificate_warnings(report: CertificateReport, unix_time: float) -> Iterato
         )
     for file in report.files:
         flag = file.flag
-        due = [one for one in file.certificates if now >= renewal_time(one)]
+        due = [certificate for certificate in file.certificates if now >= renewal_time(certificate)]
         if due and flag != _PEER_AUTO_TLS_FLAG:  # That one is renewed, or the error above says why not.
-            first = min(due, key=lambda one: one.not_valid_after_utc)
+            first = min(due, key=lambda certificate: certificate.not_valid_after_utc)
             verb = "expires" if now < first.not_valid_after_utc else "expired"
             step = _NEXT_STEP_BY_FLAG.get(flag, _RENEWAL_NEXT_STEP)
             yield MemberWarning(

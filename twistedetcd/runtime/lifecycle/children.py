@@ -34,7 +34,7 @@ class ChildServices:
         self._is_stopped = True
         started = [child for child in self._service if child not in self._unstarted]
         stopping = [maybeDeferred(child.stopService) for child in reversed(started)]
-        return DeferredList([one.addErrback(self._log_failure) for one in stopping])
+        return DeferredList([stopped.addErrback(self._log_failure) for stopped in stopping])
 
     def _log_failure(self, failure: Failure) -> None:
         if not failure.check(CancelledError):

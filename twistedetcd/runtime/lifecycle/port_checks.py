@@ -55,7 +55,10 @@ def check_ports_before_bootstrap(
         except TLSFileError as error:
             raise MemberError(str(error)) from error
     check_addresses_available(
-        [([one for one in addresses if _can_be_checked(one)], reuse_port) for addresses, reuse_port in groups]
+        [
+            ([address for address in addresses if _can_be_checked(address)], reuse_port)
+            for addresses, reuse_port in groups
+        ]
     )
 
 

@@ -51,9 +51,11 @@ class FlagComparison:
     def poll(self) -> None:
         """Ask each peer that has not responded since it connected, unless a request to it is in flight."""
         context = self._context
-        members = [one for one in context.cluster.members if one.id != context.peers.member_id]
-        self._peers = {one.id: self._peers.get(one.id) or _Peer() for one in members}
-        self._requests = {peer_id: one for peer_id, one in self._requests.items() if not one.called}
+        members = [peer for peer in context.cluster.members if peer.id != context.peers.member_id]
+        self._peers = {peer.id: self._peers.get(peer.id) or _Peer() for peer in members}
+        self._requests = {
+            peer_id: request for peer_id, request in self._requests.items() if not request.called
+        }
         for member in members:
             peer = self._peers[member.id]
             connected_at = context.peers.active_since(member.id)

@@ -83,9 +83,9 @@ class PromotionHandler:
         ):
             stable_since = last.stable_since
         self._progress_by_learner = {
-            one.id: self._progress_by_learner[one.id]
-            for one in leader.cluster.learners
-            if one.id in self._progress_by_learner
+            learner.id: self._progress_by_learner[learner.id]
+            for learner in leader.cluster.learners
+            if learner.id in self._progress_by_learner
         } | {learner_id: _Progress(stable_since, now, status.hard_state.commit, connection)}
         if (
             now - stable_since < STABLE_SECONDS_MIN

@@ -67,7 +67,7 @@ class NoteKeeper:
         """Note the current seeds and the members that have started, and repeat a save that has failed."""
         # Followers exchange no messages before an election, which dropping the first of them would delay.
         started_ids = {member.id for member in self._cluster.members if member.is_started}
-        unused_ids = tuple(one for one in self.notes.unused_ids if one not in started_ids)
+        unused_ids = tuple(member_id for member_id in self.notes.unused_ids if member_id not in started_ids)
         self._update(self.notes._replace(seed_urls=seed_urls, unused_ids=unused_ids))
 
     def record_change(self, change: ConfChange) -> None:
@@ -87,7 +87,9 @@ class NoteKeeper:
         self._update(
             notes._replace(
                 self_joined_ids=tuple(sorted(learner_ids.intersection(notes.self_joined_ids))),
-                unused_ids=tuple(one for one in notes.unused_ids if not self._cluster.is_removed(one)),
+                unused_ids=tuple(
+                    member_id for member_id in notes.unused_ids if not self._cluster.is_removed(member_id)
+                ),
             )
         )
 
@@ -104,7 +106,9 @@ class NoteKeeper:
     def record_message_from(self, peer: int) -> None:
         """Note that a held peer has sent a Raft message."""
         self._update(
-            self.notes._replace(unused_ids=tuple(one for one in self.notes.unused_ids if one != peer))
+            self.notes._replace(
+                unused_ids=tuple(member_id for member_id in self.notes.unused_ids if member_id != peer)
+            )
         )
 
     def _update(self, notes: MembershipNotes) -> None:

@@ -55,5 +55,7 @@ def _find_latest_record(snapshot: IReadTransaction, revision_max: int) -> Pair |
     def first_from(revision: int) -> Pair | None:
         return next(snapshot.range(KEY, record_key(revision, 0), end), None)
 
-    first_empty_revision = bisect_left(range(revision_max + 1), True, key=lambda one: first_from(one) is None)
+    first_empty_revision = bisect_left(
+        range(revision_max + 1), True, key=lambda candidate: first_from(candidate) is None
+    )
     return first_from(first_empty_revision - 1) if first_empty_revision else None

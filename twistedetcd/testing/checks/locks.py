@@ -84,7 +84,7 @@ def _check_overlapping_holders(
         if longest is not None and longest[1] != entry and _is_queued_at_revision(longest[1], revision):
             text = f"{longest[1].key!r} and {entry.key!r} both hold the lock at revision {revision}"
             yield Violation(Rule.ONE_HOLDER, text, [longest[2].record, holding.record])
-        longest = max(longest or holder, holder, key=lambda one: one[1].deleted_revision or inf)
+        longest = max(longest or holder, holder, key=lambda hold: hold[1].deleted_revision or inf)
 
 
 def _is_queued_at_revision(entry: _LockQueueEntry, revision: int) -> bool:

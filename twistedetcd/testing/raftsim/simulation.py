@@ -141,10 +141,10 @@ class Simulation:
         )
         voters_now = [member for member in members if member.id in newest.voters]
         outruns_unknown_voter = any(
-            _is_voter(one.id, one.configuration)
-            and not _is_voter(other.id, one.configuration)
-            and terms[one.id] > terms[other.id]
-            for one in voters_now
+            _is_voter(voter.id, voter.configuration)
+            and not _is_voter(other.id, voter.configuration)
+            and terms[voter.id] > terms[other.id]
+            for voter in voters_now
             for other in voters_now
         )
         if (is_disrupted or outruns_unknown_voter) and not raft["pre_vote"] and self.cluster.leader() is None:

@@ -58,11 +58,13 @@ class AvoidingMembers:
         The checks of leases and of catching up excuse these transfers.  A fault can leave such a member as
         the leader, but nothing should make it the leader again.
         """
-        counts = Counter(one.machine_name for one in self._transfers if one.at > healed_at)
+        counts = Counter(transfer.machine_name for transfer in self._transfers if transfer.at > healed_at)
         for name, count in counts.items():
             if count > 1:
                 self._world.problem(name, f"has --avoid-leadership, but led {count} times without a fault")
 
     def split_at_transfers(self, start: float, end: float) -> list[tuple[float, float]]:
         """Split a time without faults where such a member stopped leading, which restarts every lease."""
-        return list(pairwise([start, *(one.at for one in self._transfers if one.at > start), end]))
+        return list(
+            pairwise([start, *(transfer.at for transfer in self._transfers if transfer.at > start), end])
+        )

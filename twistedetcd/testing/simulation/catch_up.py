@@ -89,7 +89,9 @@ class CatchUpPhase:
             self._world.clock.advance(ABSENCE_SECONDS)
             machine = self._add_learner(operator)
         elif cluster.leader() is not None and len(cluster.voters()) >= 3:
-            machine = self._random.choice([one for one in cluster.machines if one is not cluster.leader()])
+            machine = self._random.choice(
+                [other for other in cluster.machines if other is not cluster.leader()]
+            )
             held_index = machine.applied_index if machine.is_serving else 0
             self._cost = CatchUpCost(self._world.catch_up_limits, held_index)
             machine.kill()
@@ -134,7 +136,8 @@ class CatchUpPhase:
 
     def _longest_round_trip_seconds(self, machine: Machine) -> float:
         links = [
-            self._world.network.site_link(one.member_id, machine.member_id) for one in self._cluster.machines
+            self._world.network.site_link(other.member_id, machine.member_id)
+            for other in self._cluster.machines
         ]
         return 2 * max(link.latency_seconds for link in links) + max(SLOW_LINK.latency_seconds)
 

@@ -86,7 +86,7 @@ class Cluster:
                 joining = member.cluster.member(machine.member_id)
                 if joining is not None:
                     joining = joining._replace(name=machine.name)
-                    others = [one for one in member.cluster.members if one.id != joining.id]
+                    others = [peer for peer in member.cluster.members if peer.id != joining.id]
                     return JoinInfo(joining, tuple(sorted([*others, joining])), member.cluster_id)
         raise MemberError("cannot fetch the member list from any peer")
 
@@ -110,7 +110,7 @@ class Cluster:
                 raft = process.assembly.member.node.raft
                 if raft.role is Role.LEADER:
                     leaders.append((raft.term, machine))
-        return max(leaders, key=lambda one: one[0])[1] if leaders else None
+        return max(leaders, key=lambda leader: leader[0])[1] if leaders else None
 
     @property
     def term(self) -> int:

@@ -73,7 +73,9 @@ def delay_traffic(
     world: World, senders: Sequence[Machine], receivers: Sequence[Machine], traffic: str, seconds: float
 ) -> Callable[[], None]:
     """Delay one of the `TRAFFIC_KINDS` from some members to others; return a function that ends the delay."""
-    sender_names, receiver_names = (", ".join(one.name for one in side) for side in (senders, receivers))
+    sender_names, receiver_names = (
+        ", ".join(machine.name for machine in side) for side in (senders, receivers)
+    )
     world.note("", f"{traffic} from {sender_names} to {receiver_names} take {seconds:.2f} s longer")
     links = {(sender.member_id, receiver.member_id) for sender in senders for receiver in receivers}
     is_delayed_kind = TRAFFIC_KINDS[traffic]

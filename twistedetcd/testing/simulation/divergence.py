@@ -29,7 +29,9 @@ def frequent_comparisons(random: Random) -> Iterator[None]:
 
 def find_key_comparison(member: EtcdServer) -> comparison.KeyComparison:
     """Return the component that compares a member's keys with those of its peers."""
-    [found] = [one for one in member._controllers.periodic_tasks if isinstance(one, comparison.KeyComparison)]
+    [found] = [
+        task for task in member._controllers.periodic_tasks if isinstance(task, comparison.KeyComparison)
+    ]
     return found
 
 
@@ -53,8 +55,11 @@ class DivergenceMonitor:
         self._counts[COUNT_NAME_BY_VERDICT[verdict]] += 1
         if verdict:
             self._has_compared_different = True
-            pair = [self._machine, *(one for one in self._cluster.machines if one.member_id == peer_id)]
-            if not any(one.has_injected_damage for one in pair):
+            pair = [
+                self._machine,
+                *(machine for machine in self._cluster.machines if machine.member_id == peer_id),
+            ]
+            if not any(machine.has_injected_damage for machine in pair):
                 theirs = KeySummary.decode(response)
                 self._report(f"has {ours}, but member {peer_id:x} has {theirs}")
         return verdict

@@ -51,7 +51,7 @@ def check_membership(cluster: Cluster) -> None:
             "the member must be running"
         )
         member = machine.process.assembly.member
-        known = [(one.id, one.is_learner, one.peer_urls) for one in member.cluster.members]
+        known = [(peer.id, peer.is_learner, peer.peer_urls) for peer in member.cluster.members]
         if mismatch := voter_mismatch(member):
             cluster.world.problem(machine.name, mismatch)
         if first is None:

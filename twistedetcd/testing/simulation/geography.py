@@ -45,6 +45,6 @@ def place_machines(world: World, geography: Geography) -> None:
         site = site_by_name.setdefault(process.machine.name, next_site)
         world.network.site_by_member[process.peer_transport.member] = site
 
-    for (one, other), link in geography.links.items():
-        world.network.connect_sites(one, other, link)
+    for (site, other), link in geography.links.items():
+        world.network.connect_sites(site, other, link)
     world.on_assembled.append(place)

@@ -34,7 +34,9 @@ def check_no_false_damage(process: MemberProcess) -> None:
     member = process.assembly.member
 
     def check() -> None:
-        findings = [one.message for one in member.warnings.current() if one.kind is WarningKind.DAMAGE]
+        findings = [
+            warning.message for warning in member.warnings.current() if warning.kind is WarningKind.DAMAGE
+        ]
         if member.snapshot_transfer.known_damage:
             findings.append(member.snapshot_transfer.known_damage)
         if member.alarms.is_active(CORRUPT):

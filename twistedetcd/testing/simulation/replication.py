@@ -106,7 +106,9 @@ class ReplicationMonitor:
             return
         self._tick_count += 1
         if member.node.is_leader:
-            self._acknowledged_indexes = {id: one.acknowledged_index for id, one in self._followers.items()}
+            self._acknowledged_indexes = {
+                id: follower.acknowledged_index for id, follower in self._followers.items()
+            }
         if self._tick_count % LOG_CHECK_INTERVAL_TICKS == 0:
             excess = self._describe_excess_log(self._previous_applied_index)
             if excess and self._was_over_limit:

@@ -9,8 +9,8 @@ def voter_mismatch(member: EtcdServer, configuration: ConfState | None = None) -
     configuration = configuration or member.node.raft.status().configuration
     members = member.cluster.members
     expected = ConfState(
-        tuple(one.id for one in members if not one.is_learner),
-        tuple(one.id for one in members if one.is_learner),
+        tuple(listed.id for listed in members if not listed.is_learner),
+        tuple(listed.id for listed in members if listed.is_learner),
     )
     if configuration == expected:
         return ""

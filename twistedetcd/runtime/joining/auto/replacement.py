@@ -175,13 +175,15 @@ class Replacement:
                 f"no other member confirms its removal: {describe_seeds(statuses) or 'there is none'}"
             )
         self._confirmed_at = now
-        if successors := {urls: one for urls, one in witnesses.items() if client.find_predecessor(one)}:
+        if successors := {
+            urls: witness for urls, witness in witnesses.items() if client.find_predecessor(witness)
+        }:
             # While the successor runs, this process is the stale one, and must not touch its data.
             urls, status = client.choose_member(successors)
             successor_id = client.find_predecessor(status)
             if await self._ask_leader(urls, status, Action.CHECK_REMOVAL, successor_id) != Outcome.REMOVABLE:
                 raise MustWait(f"its successor, member {successor_id:x}, has just been removed")
-        elif not any(local.member_id in one.replaced_ids for one in (local, *witnesses.values())):
+        elif not any(local.member_id in witness.replaced_ids for witness in (local, *witnesses.values())):
             if evidence.witnesses:
                 raise MemberRemovedError
             urls, fork = next(iter(witnesses.items()))

@@ -99,8 +99,8 @@ class StagedRestore:
         write_history(self._staged, history)
         # Release 0.4.0 compares this with the end of the backup, so a clock that is behind must not count.
         time_ms = max(round(1000 * self._backups.wall_clock()), situation.chosen.end_ms)
-        ancestors = (one for one in situation.target.histories if one.ids & {*history.ancestor_ids})
-        counts = {name: count for one in ancestors for name, count in one.upload_counts.items()}
+        ancestors = (other for other in situation.target.histories if other.ids & {*history.ancestor_ids})
+        counts = {name: count for ancestor in ancestors for name, count in ancestor.upload_counts.items()}
         mark_unrecorded(self._staged, membership.cluster_id, time_ms, counts)
         with self._directory.replacing_unused_member(self._watch.require_no_store):
             wal = NewWAL(self._staged, self._config.wal, self._backups.wal_options)

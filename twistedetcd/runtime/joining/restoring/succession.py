@@ -130,10 +130,10 @@ class HistoryCheck:
             # The printed --bump-revision must also pass the histories that have other cluster IDs.
             whole = await self._list(history, "")
             # The local history stays as the decision has seen it, so that the text matches the reason.
-            own = [one for one in situation.target.histories if history.id in one.ids]
+            own = [other for other in situation.target.histories if history.id in other.ids]
             target = replace(
                 situation.target,
-                histories=[*own, *(one for one in whole.histories if history.id not in one.ids)],
+                histories=[*own, *(other for other in whole.histories if history.id not in other.ids)],
                 unlinked_snapshots=whole.unlinked_snapshots,
                 error=whole.error,
             )

@@ -55,7 +55,7 @@ def restore(machine: AutoMachine, backup: Backup, members: Sequence[AutoMachine]
         data_dir=config.data_dir,
         wal_dir=config.wal_dir or "",
         name=machine.name,
-        initial_cluster=",".join(f"{one.name}={one.url}" for one in members or [machine]),
+        initial_cluster=",".join(f"{seed.name}={seed.url}" for seed in members or [machine]),
         initial_cluster_token=config.initial_cluster_token,
         initial_advertise_peer_urls=machine.url,
         backend="",

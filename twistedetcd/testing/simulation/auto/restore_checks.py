@@ -69,7 +69,7 @@ class RestoreChecks:
         assert process.assembly is not None and isinstance(machine, AutoMachine)
         label, store = machine.cluster.history_of(machine), process.assembly.member.store
         if label not in self._histories:
-            keys = {KeyValue.FromString(one).key: bytes(one) for one in store.range(b"\0", b"")[0]}
+            keys = {KeyValue.FromString(record).key: bytes(record) for record in store.range(b"\0", b"")[0]}
             if not machine.fork_label:  # An operator's recovery has a label.
                 for text in self._find_problems(keys, store.revision):
                     machine.world.problem(machine.name, text)
@@ -83,9 +83,9 @@ class RestoreChecks:
             if any(name.endswith(CHECKSUM_SUFFIX) for name in self._storage.content_by_name):
                 yield "formed an empty cluster beside a backup"
             return
-        if not any(state == keys for one in histories for state, _ in one.states()):
+        if not any(state == keys for history in histories for state, _ in history.states()):
             yield "restored a state that never existed"
         elif self.expected_states and keys not in self.expected_states:
             yield "restored neither the requested point nor a recent state"
-        if any(one.last_revision >= revision for one in histories):
+        if any(history.last_revision >= revision for history in histories):
             yield f"reuses revisions after {revision}"

@@ -58,7 +58,9 @@ class SeedWarningMonitor:
         membership = self._membership_of(machine)
         if member.node.applied_index >= membership.applied_index:
             membership.applied_index = member.node.applied_index
-            membership.listed_at.update((url, now) for one in member.cluster.members for url in one.peer_urls)
+            membership.listed_at.update(
+                (url, now) for peer in member.cluster.members for url in peer.peer_urls
+            )
         for [url] in machine.config.initial_cluster.values():
             absent_seconds = now - membership.listed_at.get(url, membership.began_at)
             if absent_seconds >= absent_seeds.ABSENCE_SECONDS_MIN * ABSENCE_FRACTION_MIN:

@@ -38,7 +38,7 @@ class Site:
     @property
     def machines(self) -> list[AutoMachine]:
         """The machines, of which the seeds come first."""
-        return [one for one in self.cluster.machines if isinstance(one, AutoMachine)]
+        return [machine for machine in self.cluster.machines if isinstance(machine, AutoMachine)]
 
     @property
     def seeds(self) -> list[AutoMachine]:
@@ -48,7 +48,7 @@ class Site:
     @property
     def is_serving(self) -> bool:
         """Whether any member serves clients."""
-        return any(one.is_serving for one in self.machines)
+        return any(machine.is_serving for machine in self.machines)
 
     def is_healthy(self) -> bool:
         """Return whether the cluster has its full strength, and complete backups."""
@@ -59,7 +59,7 @@ class Site:
         world = World(self._random.getrandbits(64), clock=self.world.clock)
         world.problems, world.transcript = self.world.problems, self.world.transcript
         world.catch_up_limits = self.world.catch_up_limits
-        cluster = AutoCluster(world, [one.config for one in self.machines], self.cluster.flags)
+        cluster = AutoCluster(world, [machine.config for machine in self.machines], self.cluster.flags)
         cluster.action_counts = self.cluster.action_counts
         twin = Site(cluster, self.has_wrong_clocks, self.backups)
         cluster.start()
@@ -110,7 +110,9 @@ class Site:
     def _write(self) -> None:
         self.world.clock.callLater(WRITE_INTERVAL_SECONDS, self._write)
         if self.is_writing and self.is_serving:
-            process = self._random.choice([one for one in self.machines if one.is_serving]).process
+            process = self._random.choice(
+                [machine for machine in self.machines if machine.is_serving]
+            ).process
             assert process is not None and process.assembly is not None, "it serves"
             key, value = b"total/%d" % self._random.randrange(5), b"%d" % self._random.getrandbits(32)
             propose = process.assembly.member.intake.propose_internal

@@ -121,7 +121,7 @@ class TotalLosses:
         for machine in site.seeds:
             assert machine.process is not None and machine.process.assembly is not None, "it is healthy"
             warnings = machine.process.assembly.member.warnings.current()
-            texts = [one.message for one in warnings if one.subject in ("rehearsal", "replaced")]
+            texts = [warning.message for warning in warnings if warning.subject in ("rehearsal", "replaced")]
             predictions[machine.name] = " ".join(texts)
         site.lose_volumes()
         reason = self._next_wait()
@@ -187,7 +187,7 @@ class TotalLosses:
 
         def has_snapshot() -> bool:
             return any(
-                one.endswith(CHECKSUM_SUFFIX) for one in self._storage.content_by_name.keys() - old_files
+                name.endswith(CHECKSUM_SUFFIX) for name in self._storage.content_by_name.keys() - old_files
             )
 
         if not clock.run_until(clock.seconds() + TIMEOUT_SECONDS, self._watch_for(step, has_snapshot)):
@@ -251,7 +251,7 @@ class TotalLosses:
         site.is_writing = False
         clock.advance(3.0)
         state, point = [dict(keys) for keys, _ in history.states()][-1], str(history.last_revision)
-        offsets = [offset for one in site.machines for _, offset in one.wall_clock_offsets]
+        offsets = [offset for machine in site.machines for _, offset in machine.wall_clock_offsets]
         if max(offsets) - min(offsets) <= 2 and self._random.random() < 0.7:
             point = format_time(round(1000 * site.machines[0].read_wall_clock()))
         clock.advance(3.0)

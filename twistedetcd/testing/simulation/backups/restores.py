@@ -69,7 +69,7 @@ class RestoreChecker:
 
     def list_timelines(self) -> list[Coverage]:
         """Return what each timeline in the target can restore now."""
-        return [Coverage(one, self._report_problem) for one in find_timelines(self._backup_target)]
+        return [Coverage(timeline, self._report_problem) for timeline in find_timelines(self._backup_target)]
 
     def check_all_timelines(self) -> None:
         """Restore the points that ``backup list`` offers, and arbitrary ones."""
@@ -82,7 +82,7 @@ class RestoreChecker:
         for history in group_by_history(coverages):
             best, *others = history.timelines
             try:
-                self._check_continues(best, [one for one in others if one.ranges])
+                self._check_continues(best, [other for other in others if other.ranges])
                 self._check_history(history)
             except BackupError as error:
                 self._report_problem(f"restoring the ends of the history of {best.timeline.id}: {error}")
@@ -92,12 +92,12 @@ class RestoreChecker:
         for other in others:
             # A clone that has made no writes differs from its original only in its last indexes.
             end = self._restore_end(other)
-            if not any(one.has_keys(end.revision, end.records) for one in lineages):
+            if not any(lineage.has_keys(end.revision, end.records) for lineage in lineages):
                 self._report_problem(f"{best.timeline.id} is said to continue {other.timeline.id}")
 
     def _check_history(self, history: BackupHistory) -> None:
         """Check that a history gives a revision of any of its timelines, and never an early end silently."""
-        ranges = [restorable for one in history.timelines for restorable in one.ranges]
+        ranges = [restorable for coverage in history.timelines for restorable in coverage.ranges]
         if not ranges:
             return
         restorable = self._random.choice(ranges)
@@ -113,7 +113,7 @@ class RestoreChecker:
         except BackupError:
             self.counts["refusals"] += 1
             return
-        highest = max(one.highest_revision for one in history.timelines)
+        highest = max(coverage.highest_revision for coverage in history.timelines)
         if not warnings and self._restore(*plans[-1]).revision < highest:
             self._report_problem(f"the latest state of {plans[-1][0].timeline.id} lacks revision {highest}")
 
@@ -138,7 +138,9 @@ class RestoreChecker:
             yield RestorePoint(time_ms=int((instant + offset) * 1000))
 
     def _machines_of(self, coverage: Coverage) -> list[Machine]:
-        return [one for one in self._machines if f"/{one.member_id:x}/" in coverage.timeline.directory]
+        return [
+            machine for machine in self._machines if f"/{machine.member_id:x}/" in coverage.timeline.directory
+        ]
 
     def _check_point(self, coverage: Coverage, point: RestorePoint, is_offered: bool) -> None:
         subject = f"restoring {point} from {coverage.timeline.id}"
@@ -163,7 +165,11 @@ class RestoreChecker:
 
     def _precedes_write(self, coverage: Coverage, state: RestoredState) -> bool:
         """Return whether the entry after a state writes the next revision."""
-        snapshots = [one for one in coverage.timeline.present_snapshots if one.last_index <= state.last_index]
+        snapshots = [
+            snapshot
+            for snapshot in coverage.timeline.present_snapshots
+            if snapshot.last_index <= state.last_index
+        ]
         plan = RestorePlan(snapshots[-1:], ReplayGoal(state.last_index + 1))
         return self._restore(coverage, plan).revision > state.revision
 
@@ -174,7 +180,9 @@ class RestoreChecker:
         if plan.goal.revision != inf:
             self.counts["leader_times"] += 1
             machines, staleness = list(self._machines), LEADER_TIME_STALENESS_SECONDS_MAX
-        lifetimes = [one.lifetime_of_state(state.last_index, state.revision) for one in state.lineages]
+        lifetimes = [
+            lineage.lifetime_of_state(state.last_index, state.revision) for lineage in state.lineages
+        ]
         return any(
             start - ROUNDING_SECONDS <= instant <= end + staleness
             for machine in machines
@@ -199,9 +207,10 @@ class RestoreChecker:
             run_to_completion(store.restore())
             records, non_key_state = store.range(b"\0", b"")[0], read_non_key_state(write_buffer)
         lineages = [
-            one
-            for one in self._lineages
-            if one.has_keys(store.revision, records) and one.has_non_key_state(replay.index, non_key_state)
+            lineage
+            for lineage in self._lineages
+            if lineage.has_keys(store.revision, records)
+            and lineage.has_non_key_state(replay.index, non_key_state)
         ]
         return RestoredState(replay.index, store.revision, records, lineages)
 

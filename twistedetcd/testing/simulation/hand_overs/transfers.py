@@ -39,7 +39,9 @@ class TransferNemesis:
         if self._random.random() < STOP_PROBABILITY:
             leader.stop()
         else:
-            self._operator.transfer_leadership([one for one in self._cluster.machines if one is not leader])
+            self._operator.transfer_leadership(
+                [machine for machine in self._cluster.machines if machine is not leader]
+            )
 
     def _hold_deadlines(self, sender: int, seconds: float) -> None:
         """Let all other traffic overtake the deadlines, as it can on a connection of its own."""

@@ -13,7 +13,7 @@ class PermanentLearner(AutoMachine):
     """A machine with ``--initial-cluster-state=existing``. It is not in ``cluster.machines``."""
 
     def __init__(self, cluster: AutoCluster, member_id: int, flags: Sequence[str]) -> None:
-        urls = {one.name: one.config.initial_advertise_peer_urls[0] for one in cluster.machines}
+        urls = {machine.name: machine.config.initial_advertise_peer_urls[0] for machine in cluster.machines}
         super().__init__(cluster, joining_config("learner", LEARNER_URL, urls, *flags))
         self.member_id = member_id
         self._fetch_join_info = cluster.entrance
