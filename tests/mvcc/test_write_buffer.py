@@ -12,7 +12,7 @@ from tests.properties import given, settings
 from tests.tiers import extended
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError
-from twistedetcd.interfaces import IOverlay
+from twistedetcd.interfaces import IWriteBuffer
 from twistedetcd.mvcc import write_buffer as module
 from twistedetcd.mvcc.revision import without_value, without_values
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -72,7 +72,7 @@ class OverlayTests(WriteBufferCase):
     """The open batch overrides the sealed batch, which overrides the backend."""
 
     def test_write_buffer_provides_ioverlay(self) -> None:
-        verifyObject(IOverlay, self.write_buffer)
+        verifyObject(IWriteBuffer, self.write_buffer)
 
     def test_write_buffer_reads_return_the_most_recent_put_or_delete_of_each_key(self) -> None:
         self.fill_layers()

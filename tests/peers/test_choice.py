@@ -41,7 +41,7 @@ class ChoiceTests(SynchronousTestCase):
         secured = config("--listen-peer-urls=https://127.0.0.1:1", "--peer-auto-tls")
         for chosen in (config(), secured):
             transport: Any = open_transport(chosen, Clock())
-            self.assertIsInstance(transport._yield_cpu, CPUYielder)
+            self.assertIsInstance(transport._give_way, CPUYielder)
 
     def test_peer_transport_none_is_rejected_for_a_multi_member_cluster(self) -> None:
         multi_member = config(

@@ -92,7 +92,9 @@ class PerCallHeaderTests(Case):
 
     def setUp(self) -> None:
         self.interpreted: list[Any] = []
-        self.server: Any = ServerConnection(self.interpret, varying=b"t", interpret_varying=int)
+        self.server: Any = ServerConnection(
+            self.interpret, per_call_header_name=b"t", parse_per_call_header=int
+        )
         self.send_frames(START)
         self.out()
 

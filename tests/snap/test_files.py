@@ -128,6 +128,6 @@ class FileTests(SynchronousTestCase):
         self.files.before_operation_hooks.append(
             lambda operation, path: syncs.append(operation) if operation.startswith("sync") else None
         )
-        SnapshotFiles(self.files, "snap", sync=False).save(SNAPSHOT)
+        SnapshotFiles(self.files, "snap", is_fsync_enabled=False).save(SNAPSHOT)
         self.assertEqual([], syncs)
         self.assertEqual([SNAPSHOT], list(self.snapshotter.load()))

@@ -77,7 +77,7 @@ class ReceivingTests(SynchronousTestCase):
         self.files.before_operation_hooks.append(
             lambda operation, path: syncs.append(operation) if operation.startswith("sync") else None
         )
-        self.images = DBSnapshotFiles(self.files, "snap", sync=False)
+        self.images = DBSnapshotFiles(self.files, "snap", is_fsync_enabled=False)
         self.receive()
         self.assertEqual(([], DB_SNAPSHOT), (syncs, self.content()))
 

@@ -15,7 +15,7 @@ class ClosingTests(SynchronousTestCase):
         self.directory, self.delivery = self.mktemp(), Deferred()
         os.mkdir(self.directory)
         self.preallocator = SegmentPreallocator(
-            LocalFiles(), self.directory, 4096, self.run_later, sync=False
+            LocalFiles(), self.directory, 4096, self.run_later, is_fsync_enabled=False
         )
         self.preallocator.prepare()
 

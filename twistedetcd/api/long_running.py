@@ -32,7 +32,7 @@ class LongRunningCall:
     """
     Runs the handler of an RPC that may wait indefinitely, such as Lock, and handles its cancellation.
 
-    ``serve`` returns the response, or ``None`` to keep the call open. Without ``keep_status_code``,
+    ``rpc_handler`` returns the response, or ``None`` to keep the call open. Without ``keep_status_code``,
     errors are sent as UNKNOWN, as in etcd's Lock and Election services.
 
     Attributes:
@@ -48,14 +48,14 @@ class LongRunningCall:
         member: EtcdServer,
         call: ServerCall,
         request_class: Any,
-        serve: LongRunningHandler,
+        rpc_handler: LongRunningHandler,
         needs_leader: bool,
         keep_status_code: bool,
     ) -> None:
         self._member = member
         self.call = call
         self._parse_request = request_class.FromString
-        self._rpc_handler = serve
+        self._rpc_handler = rpc_handler
         self._keeps_error_status_code = keep_status_code
         self._has_received_request = False
         self._has_ended = False

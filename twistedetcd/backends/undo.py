@@ -27,7 +27,7 @@ class UndoLog:
 
     Args:
         directory: Where values beyond `SPILL_TO_FILE_BYTES` are kept, in a file without a name.
-        ends: For each bucket, an exclusive upper bound on its keys at that commit.
+        bucket_key_bounds: For each bucket, an exclusive upper bound on its keys at that commit.
 
     Attributes:
         bucket_key_bounds: Readers ignore keys from these bounds on, so an appended record is not logged.
@@ -35,8 +35,8 @@ class UndoLog:
         file_bytes: The disk space that the old values take.
     """
 
-    def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:
-        self.bucket_key_bounds = ends
+    def __init__(self, directory: str, bucket_key_bounds: Mapping[bytes, bytes]) -> None:
+        self.bucket_key_bounds = bucket_key_bounds
         self.open_views: set[object] = set()
         self.file_bytes = 0
         self._file_extents_by_key: OOBTree[bytes, tuple[int, int] | None] = OOBTree()

@@ -23,9 +23,9 @@ class RetryingJob:
         now: Callable[[], float],
         backoff_seconds_max: float,
     ) -> None:
-        self._coroutine_function = work
+        self._work = work
         self._on_failure = on_failure
-        self._monotonic_clock = now
+        self._now = now
         self._backoff_seconds_max = backoff_seconds_max
         self._backoff_seconds = self._start_time = 0.0
         self.next_attempt_time = -inf
@@ -34,7 +34,7 @@ class RetryingJob:
     @property
     def running_seconds(self) -> float:
         """How long the current run has lasted, or 0."""
-        return 0.0 if self.current_run is None else self._monotonic_clock() - self._start_time
+        return 0.0 if self.current_run is None else self._now() - self._start_time
 
     @property
     def is_failing(self) -> bool:
@@ -47,11 +47,11 @@ class RetryingJob:
 
     def start(self) -> None:
         """Begin a run, unless one is in progress or the backoff has not ended."""
-        if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
-            self._start_time = self._monotonic_clock()
+        if self.current_run is None and self._now() >= self.next_attempt_time:
+            self._start_time = self._now()
             # The run is recorded before the work begins, because the work may call `start` again.
             self.current_run = run = Deferred[None]()
-            run.addCallback(lambda _: Deferred.fromCoroutine(self._coroutine_function()))
+            run.addCallback(lambda _: Deferred.fromCoroutine(self._work()))
             run.addBoth(self._on_finished).callback(None)
 
     def _on_finished(self, failure: Failure | None) -> None:
@@ -61,7 +61,7 @@ class RetryingJob:
         elif not failure.check(CancelledError, StoppedError):
             backoff_seconds = 2 * self._backoff_seconds if self.is_failing else FIRST_RETRY_SECONDS
             self._backoff_seconds = min(backoff_seconds, self._backoff_seconds_max)
-            self.next_attempt_time = self._monotonic_clock() + self._backoff_seconds
+            self.next_attempt_time = self._now() + self._backoff_seconds
             self._on_failure(failure)
             drop_traceback(failure)  # Its frames hold the work, such as an encoded segment.
 

@@ -16,18 +16,20 @@ class PerProcessValue[ValueT]:
     A value that is created now, and again on first use in each forked child or after `reset`.
 
     Args:
-        create: Returns a new value.
+        value_factory: Returns a new value.
         source: What the value is made from.  Resetting that also resets this.
     """
 
     __reduce__ = refuse_pickling
 
-    def __init__(self, create: Callable[[], ValueT], source: PerProcessValue[Any] | None = None) -> None:
-        self._value_factory = create
+    def __init__(
+        self, value_factory: Callable[[], ValueT], source: PerProcessValue[Any] | None = None
+    ) -> None:
+        self._value_factory = value_factory
         self._source = source
         self._reset_count = 0
         # A child keeps its parent's value, so that no finalizer touches their shared connections.
-        self._values_by_pid_and_generation = {(os.getpid(), self._generation): create()}
+        self._values_by_pid_and_generation = {(os.getpid(), self._generation): value_factory()}
         # A lock that is held during a fork is never released in the child.
         self._locks_by_pid: dict[int, RLock] = {}
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from google.protobuf.message import DecodeError
 
 from twistedetcd.errors import BackendError
-from twistedetcd.interfaces import IOverlay
+from twistedetcd.interfaces import IWriteBuffer
 from twistedetcd.pb.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmMember, AlarmType
 from twistedetcd.schema import ALARM
 
@@ -36,14 +36,14 @@ class Alarms:
     The active alarms.  Changed by committed entries only.
 
     Args:
-        overlay: The backend write buffer in which alarms are stored.
+        write_buffer: The backend write buffer in which alarms are stored.
 
     Attributes:
         on_changed: Callbacks invoked after each change and after `restore`.
     """
 
-    def __init__(self, overlay: IOverlay) -> None:
-        self._write_buffer = overlay
+    def __init__(self, write_buffer: IWriteBuffer) -> None:
+        self._write_buffer = write_buffer
         self._active_alarms: dict[tuple[int, int], AlarmMember] = {}
         self.on_changed: list[Callable[[], None]] = []
 

@@ -9,7 +9,7 @@ from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.roster import LEARNERS_MAX, MemberRegistry
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, is_at_least
 from twistedetcd.errors import BackendError
-from twistedetcd.interfaces import IOverlay, IReadTransaction
+from twistedetcd.interfaces import IReadTransaction, IWriteBuffer
 from twistedetcd.schema import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -32,13 +32,13 @@ class Cluster(MemberRegistry):
     The membership, cluster version, downgrade target and appliers.  Only committed entries change them.
 
     Args:
-        overlay: The backend write buffer in which they are stored.
+        write_buffer: The backend write buffer in which they are stored.
         learners_max: The maximum number of learners; must be the same on all members.
     """
 
-    def __init__(self, overlay: IOverlay, learners_max: int = LEARNERS_MAX) -> None:
+    def __init__(self, write_buffer: IWriteBuffer, learners_max: int = LEARNERS_MAX) -> None:
         super().__init__(learners_max=learners_max)
-        self._write_buffer = overlay
+        self._write_buffer = write_buffer
         self.version = ""
         """The cluster version, such as ``3.6.0``; empty until the members agreed on one."""
         self.downgrade = ""
@@ -58,7 +58,7 @@ class Cluster(MemberRegistry):
         Raises:
             BackendError: A stored record is corrupt.
         """
-        cluster = cls(cast(IOverlay, view))
+        cluster = cls(cast(IWriteBuffer, view))
         cluster._load()
         return cluster
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.errors import MemberError, MemberRemovedError, StoreDamagedError
-from twistedetcd.interfaces import IOverlay
+from twistedetcd.interfaces import IWriteBuffer
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
@@ -94,13 +94,13 @@ def _create_raft(member_id: int, storage: MemoryStorage, settings: RaftSettings,
 class ConsistentIndex:
     """The backend's consistent index, with the term and raft configuration at that entry."""
 
-    def __init__(self, overlay: IOverlay) -> None:
-        self._overlay = overlay
+    def __init__(self, write_buffer: IWriteBuffer) -> None:
+        self._write_buffer = write_buffer
         self.read()
 
     def read(self) -> None:
         """Reload the consistent index, term and configuration; raise `BackendError` if they are corrupt."""
-        self.index, self.term, self.conf_state = read_consistent_index(self._overlay.get)
+        self.index, self.term, self.conf_state = read_consistent_index(self._write_buffer.get)
 
     def write(self, index: int, term: int, conf_state: ConfState) -> None:
         """Write a changed consistent index to the open batch, just before the batch is sealed."""
@@ -108,7 +108,7 @@ class ConsistentIndex:
             return
         self.index, self.term, self.conf_state = index, term, conf_state
         for key, value in consistent_index_records(index, term, conf_state).items():
-            self._overlay.put(META, key, value)
+            self._write_buffer.put(META, key, value)
 
 
 def consistent_index_records(index: int, term: int, conf_state: ConfState) -> dict[bytes, bytes]:

@@ -237,7 +237,7 @@ class _PrefixUsageTotals:
 
     def __init__(self, prefix: bytes, depth: int, limit: int) -> None:
         self._prefix_depth_max = depth
-        self._reported_rows_max = limit
+        self._limit = limit
         self._unfinished_prefix_rows = [_PrefixUsageRow(prefix)]
         self._largest_rows: list[tuple[int, int, bytes, int, int]] = []
         self._row_count = self._row_name_bytes = 0
@@ -271,10 +271,7 @@ class _PrefixUsageTotals:
         self._row_count += 1
         self._row_name_bytes += len(name)
         heappush(self._largest_rows, (live + history, -len(name), name, keys, live))
-        while (
-            len(self._largest_rows) > self._reported_rows_max
-            or self._row_name_bytes > RESPONSE_PAGE_BYTES_MAX
-        ):
+        while len(self._largest_rows) > self._limit or self._row_name_bytes > RESPONSE_PAGE_BYTES_MAX:
             self._row_name_bytes -= len(heappop(self._largest_rows)[2])
 
     def response(self) -> UsageResponse:

@@ -33,10 +33,10 @@ class SnapshotFiles:
 
     _log = Logger()
 
-    def __init__(self, files: IFiles, directory: str, sync: bool = True) -> None:
+    def __init__(self, files: IFiles, directory: str, is_fsync_enabled: bool = True) -> None:
         self._file_system = files
         self._directory = directory
-        self._is_fsync_enabled = sync
+        self._is_fsync_enabled = is_fsync_enabled
 
     def save(self, snapshot: Snapshot) -> None:
         """Write a snapshot to a temporary file and rename it into place."""

@@ -26,10 +26,10 @@ class DBSnapshotFiles:
     All methods block and may raise `OSError`.  ``sync=False`` skips fsync.
     """
 
-    def __init__(self, files: IFiles, directory: str, sync: bool = True) -> None:
+    def __init__(self, files: IFiles, directory: str, is_fsync_enabled: bool = True) -> None:
         self._file_system = files
         self._directory = directory
-        self._is_fsync_enabled = sync
+        self._is_fsync_enabled = is_fsync_enabled
         self._started_transfer_count = 0
 
     def clear(self) -> None:
@@ -80,14 +80,14 @@ class IncomingSnapshot:
     """
 
     def __init__(
-        self, files: IFiles, temporary: str, path: str, index: int, bytes_max: int, sync: bool
+        self, files: IFiles, temporary: str, path: str, index: int, bytes_max: int, is_fsync_enabled: bool
     ) -> None:
         self._file_system = files
         self._temporary_path = temporary
         self._final_path = path
         self._snapshot_index = index
         self._snapshot_bytes_max = bytes_max
-        self._is_fsync_enabled = sync
+        self._is_fsync_enabled = is_fsync_enabled
         files.remove(temporary)
         self._temporary_file: IFile | None = files.open(temporary, create=True)
         self.size_bytes = 0

@@ -25,15 +25,18 @@ class TLSClientEndpoint:
 
     Args:
         creator: Creates the TLS connections.
-        plain: The wrapped endpoint.
+        plaintext_endpoint: The wrapped endpoint.
         clock: Schedules buffered small writes.
     """
 
     def __init__(
-        self, creator: IOpenSSLClientConnectionCreator, plain: IStreamClientEndpoint, clock: IReactorTime
+        self,
+        creator: IOpenSSLClientConnectionCreator,
+        plaintext_endpoint: IStreamClientEndpoint,
+        clock: IReactorTime,
     ) -> None:
         self._tls_connection_creator = creator
-        self._plaintext_endpoint = plain
+        self._plaintext_endpoint = plaintext_endpoint
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:

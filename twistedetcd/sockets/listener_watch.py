@@ -19,17 +19,17 @@ class ClosedListenerMonitor:
     Args:
         clock: Schedules the checks.
         listeners: For each kind of listener, such as ``client``, a function that returns those in use.
-        failed: Stops the member.
+        on_listener_closed: Stops the member.
     """
 
     def __init__(
         self,
         clock: IReactorTime,
         listeners: Mapping[str, Callable[[], Iterable[IListeningPort]]],
-        failed: Callable[[Failure], None],
+        on_listener_closed: Callable[[Failure], None],
     ) -> None:
         self._listener_getters_by_kind = listeners
-        self._on_listener_closed = failed
+        self._on_listener_closed = on_listener_closed
         self._poll_timer = Timer(clock)
 
     def start(self) -> None:

@@ -87,7 +87,7 @@ class MachineClock(Timers):
 
     def __init__(self, world: SimulatedClock, rate: float = 1.0, shown: float = 0.0) -> None:
         super().__init__()
-        self._simulation_clock = world
+        self._world = world
         self._nominal_clock_rate = self._current_clock_rate = rate
         self._offset_from_global_seconds = shown - world.seconds() * rate
         self._simulation_wakeup_timer: TimedCall | None = None
@@ -99,10 +99,7 @@ class MachineClock(Timers):
         self.failed: Callable[[], None] | None = None
 
     def seconds(self) -> float:
-        now = (
-            self._simulation_clock._current_time_seconds * self._current_clock_rate
-            + self._offset_from_global_seconds
-        )
+        now = self._world._current_time_seconds * self._current_clock_rate + self._offset_from_global_seconds
         return now if now > self._reading_floor_seconds else self._reading_floor_seconds
 
     def pause(self) -> None:
@@ -113,7 +110,7 @@ class MachineClock(Timers):
         """Hold back scheduled calls and freeze the clock until `resume`."""
         self.paused = True
         if self._current_clock_rate:
-            self._suspended_since = self._simulation_clock.seconds()
+            self._suspended_since = self._world.seconds()
         self._offset_from_global_seconds, self._current_clock_rate = self.seconds(), 0.0
 
     def resume(self) -> None:
@@ -121,8 +118,8 @@ class MachineClock(Timers):
         self.paused = False
         if not self._current_clock_rate:
             self._current_clock_rate = self._nominal_clock_rate
-            self.suspended_seconds += self._simulation_clock.seconds() - self._suspended_since
-            self._offset_from_global_seconds -= self._simulation_clock.seconds() * self._nominal_clock_rate
+            self.suspended_seconds += self._world.seconds() - self._suspended_since
+            self._offset_from_global_seconds -= self._world.seconds() * self._nominal_clock_rate
         self._schedule_wakeup()
 
     def stop(self) -> None:
@@ -170,16 +167,14 @@ class MachineClock(Timers):
             return
         true_time = max(
             (time - self._offset_from_global_seconds) / self._current_clock_rate,
-            self._simulation_clock._current_time_seconds,
+            self._world._current_time_seconds,
         )
         if armed is not None:
             if armed.time == true_time and armed.arguments[0] == time:
                 return
             armed.cancel()
-        self._simulation_wakeup_timer = TimedCall(
-            self._simulation_clock, true_time, self._on_wakeup, (time,), {}
-        )
-        self._simulation_clock.push(self._simulation_wakeup_timer)
+        self._simulation_wakeup_timer = TimedCall(self._world, true_time, self._on_wakeup, (time,), {})
+        self._world.push(self._simulation_wakeup_timer)
 
     def _on_wakeup(self, due: float) -> None:
         """Run the scheduled calls that are due, even if rounding left the clock just short of ``due``."""

@@ -92,19 +92,21 @@ class _OutgoingSnapshotTransfer:
         self,
         transport: SimulatedTransport,
         message: Message,
-        image: IImage,
-        number: int,
-        on_end: Callable[[_OutgoingSnapshotTransfer, bool], None],
+        db_snapshot: IImage,
+        transfer_id: int,
+        transfer_ended_callback: Callable[[_OutgoingSnapshotTransfer, bool], None],
     ) -> None:
         self.recipient = message.to
-        self.transfer_id = number
+        self.transfer_id = transfer_id
         self._transport = transport
-        self._db_snapshot = image
+        self._db_snapshot = db_snapshot
         self._chunk_iterator: Iterator[bytes] | None = None
-        self._transfer_ended_callback = on_end
+        self._transfer_ended_callback = transfer_ended_callback
         self._current_chunk_number = 0
         self._idle_timer = transport.clock.callLater(TRANSFER_IDLE_TIMEOUT_SECONDS, self.end, False)
-        transport.send_packet(self.recipient, Lane.STREAM, "image begins", encode_message(message), number)
+        transport.send_packet(
+            self.recipient, Lane.STREAM, "image begins", encode_message(message), transfer_id
+        )
 
     def handle_packet(self, packet: Packet) -> None:
         """Handle the peer's response: a request for the next chunk, an acceptance or a rejection."""
@@ -214,13 +216,13 @@ class _IncomingSnapshotTransfer:
         transport: SimulatedTransport,
         packet: Packet,
         sink: IImageSink,
-        on_end: Callable[[_IncomingSnapshotTransfer], None],
+        transfer_ended_callback: Callable[[_IncomingSnapshotTransfer], None],
     ) -> None:
         self.sender = packet.sender
         self.transfer_id = packet.number
         self._transport = transport
         self._snapshot_sink = sink
-        self._transfer_ended_callback = on_end
+        self._transfer_ended_callback = transfer_ended_callback
         self._current_chunk_number = 0
         self._is_saving_snapshot = False
         self._idle_timer: IDelayedCall = transport.clock.callLater(TRANSFER_IDLE_TIMEOUT_SECONDS, self.abort)

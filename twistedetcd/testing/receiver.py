@@ -171,10 +171,10 @@ class FakeDBSnapshot:
         half_way: Called before the middle chunk is yielded; may raise to simulate a read error.
     """
 
-    def __init__(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> None:
-        self._chunks = pieces
+    def __init__(self, chunks: Sequence[bytes], half_way: Callable[[], object] = int) -> None:
+        self._chunks = chunks
         self.half_way = half_way
-        self.size_bytes = sum(map(len, pieces))
+        self.size_bytes = sum(map(len, chunks))
         self.closed = 0
 
     def chunks(self) -> Iterator[bytes]:

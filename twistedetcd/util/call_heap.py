@@ -23,7 +23,7 @@ class TimedCall:
     """A delayed call scheduled on `Timers`."""
 
     __slots__ = (
-        "_owning_clock",
+        "_timers",
         "arguments",
         "error_type_once_inactive",
         "function",
@@ -40,7 +40,7 @@ class TimedCall:
         arguments: tuple[Any, ...],
         keywords: dict[str, Any],
     ) -> None:
-        self._owning_clock = timers
+        self._timers = timers
         self.time = time
         self.function = function
         self.arguments = arguments
@@ -66,11 +66,11 @@ class TimedCall:
         self.error_type_once_inactive = AlreadyCancelled
         # The heap entry may stay until its time, and must not keep a closed connection alive.
         self.function, self.arguments, self.keywords = _cancelled_call, (), {}
-        self._owning_clock.record_stale_heap_entry()
+        self._timers.record_stale_heap_entry()
 
     def reset(self, secondsFromNow: float) -> None:
         """Reschedule the call to run ``secondsFromNow`` seconds from now."""
-        self._reschedule(self._owning_clock.seconds() + secondsFromNow)
+        self._reschedule(self._timers.seconds() + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:
         """Postpone the call by ``secondsLater`` seconds."""
@@ -81,8 +81,8 @@ class TimedCall:
         sooner = time < self.time
         self.time = time
         if sooner:  # a postponed call is requeued lazily by `take`, since some are postponed repeatedly
-            self._owning_clock.push(self)
-            self._owning_clock.record_stale_heap_entry()
+            self._timers.push(self)
+            self._timers.record_stale_heap_entry()
 
     def _raise_if_inactive(self) -> None:
         if self.error_type_once_inactive is not None:

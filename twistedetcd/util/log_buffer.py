@@ -39,7 +39,7 @@ class LogBuffer[LineT]:
     Args:
         name: The destination's name in metrics and messages.
         write: Writes lines to the destination.  It may block; if it raises, they count as dropped.
-        gap: Returns a line that marks the place of that many dropped lines.
+        make_drop_notice: Returns a line that marks the place of that many dropped lines.
         close: Closes the destination after its last write.
     """
 
@@ -47,12 +47,12 @@ class LogBuffer[LineT]:
         self,
         name: str,
         write: Callable[[Sequence[LineT]], object],
-        gap: Callable[[int], LineT] | None = None,
+        make_drop_notice: Callable[[int], LineT] | None = None,
         close: Callable[[], object] = lambda: None,
     ) -> None:
         self._destination_name = name
         self._write_lines = write
-        self._make_drop_notice = gap
+        self._make_drop_notice = make_drop_notice
         self._close_destination = close
         self._queue_condition = Condition()  # reentrant, since signal handlers and finalizers log too
         self._queued_lines: deque[tuple[LineT, int]] = deque()

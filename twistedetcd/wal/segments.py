@@ -139,13 +139,18 @@ class SegmentPreallocator:
     _log = Logger()
 
     def __init__(
-        self, files: IFiles, directory: str, segment_bytes: int, run_in_worker: RunInThread, sync: bool
+        self,
+        files: IFiles,
+        directory: str,
+        segment_bytes: int,
+        run_in_worker: RunInThread,
+        is_fsync_enabled: bool,
     ) -> None:
         self._file_system = files
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._run_in_worker_thread = run_in_worker
-        self._is_fsync_enabled = sync
+        self._is_fsync_enabled = is_fsync_enabled
         self._preallocated_segment_count = 0
         self._preallocation_result: IFile | Failure | None = None
         self._preallocation_waiter: Deferred[IFile] | None = None

@@ -202,7 +202,7 @@ class LoginTests(LoginCase):
         self.assertFalse(begun[1]())
 
     def test_common_name_identifies_a_tokenless_caller_unless_via_gateway(self) -> None:
-        identity = Identity(self.member.auth, SimpleTokens(self.member), certificates=True)
+        identity = Identity(self.member.auth, SimpleTokens(self.member), uses_client_cert_auth=True)
         self.methods = methods(self.member, 128, identity=identity)
 
         def put(name: str | None, *headers: tuple[bytes, bytes]) -> Any:

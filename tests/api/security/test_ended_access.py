@@ -35,7 +35,7 @@ class OldJWTTests(GuardCase):
     def use_keys(self, private="", public=""):
         options = SignedTokenOptions("EdDSA", private, public, 600)
         tokens = SignedTokens(self.member, options, self.member.clock.seconds, is_restored=lambda: False)
-        self.identity = Identity(self.auth, tokens, certificates=True)
+        self.identity = Identity(self.auth, tokens, uses_client_cert_auth=True)
         self.serve()
 
     def issue_token(self):

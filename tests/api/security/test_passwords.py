@@ -108,7 +108,7 @@ class LateLoginTests(SynchronousTestCase):
 
     def test_login_whose_caller_has_left_is_not_counted_as_refused(self):
         refuse = Mock()
-        self.passwords = Passwords(self.thread, refuse=refuse, now=self.clock.seconds)
+        self.passwords = Passwords(self.thread, build_overload_error=refuse, now=self.clock.seconds)
         self.log_in(1.0)
         self.clock.advance(1.0)
         self.assertEqual([TimeoutError], self.check_all())

@@ -150,7 +150,7 @@ class DeliveryRules:
             self.assert_delivers(call)
 
     def test_certificate_keeps_a_stream_open_until_its_user_is_deleted(self):
-        self.identity = Identity(self.auth, self.identity.tokens, certificates=True)
+        self.identity = Identity(self.auth, self.identity.tokens, uses_client_cert_auth=True)
         self.serve()
         self.patch(FakeConnection, "common_name", "ann")
         self.auth.disable()

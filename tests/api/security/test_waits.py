@@ -44,7 +44,7 @@ class WaitCase(QueueCase):
         self.auth.on_changed.clear()  # Otherwise the earlier token providers would take the new tokens.
         self.auth.enable()
         self.tokens = self.create_tokens()
-        identity = Identity(self.auth, self.tokens, certificates=True)
+        identity = Identity(self.auth, self.tokens, uses_client_cert_auth=True)
         self.methods = methods(self.member, 128, None, True, identity, Passwords(execute, 4))
 
     def create_tokens(self):

@@ -218,7 +218,9 @@ class CutoverTests(SynchronousTestCase):
         source.status.return_value = StatusResponse(header={"revision": 5})
         source.call.return_value = AlarmResponse(header={"revision": 6})
         source.watch.return_value = iter([])  # The watch was lost with the first connection.
-        live_import = _LiveImport(source, should_cut_over=lambda: True, report=Mock(), check_size=Mock())
+        live_import = _LiveImport(
+            source, should_cut_over=lambda: True, print_notice=Mock(), check_size=Mock()
+        )
         with self.assertRaisesRegex(MemberError, "stream closed"):
             live_import._replicate_until_cutover(backend=Mock())
 
@@ -226,7 +228,9 @@ class CutoverTests(SynchronousTestCase):
         source = create_autospec(SourceCluster, instance=True)
         source.status.side_effect = [StatusResponse(header={"revision": revision}) for revision in (5, 6)]
         source.watch.return_value = iter([])  # Catching up fails, and so ends the import.
-        live_import = _LiveImport(source, should_cut_over=lambda: True, report=Mock(), check_size=Mock())
+        live_import = _LiveImport(
+            source, should_cut_over=lambda: True, print_notice=Mock(), check_size=Mock()
+        )
         with self.assertRaisesRegex(MemberError, "stream closed"):
             live_import._replicate_until_cutover(backend=Mock())
         source.call.assert_not_called()

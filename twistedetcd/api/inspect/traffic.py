@@ -23,7 +23,7 @@ class ClientTraffic:
     """The counters of a member's clients.  A connection looks them up once, then increments them directly."""
 
     def __init__(self, identity: Identity) -> None:
-        self._caller_identifier = identity
+        self._identity = identity
         self._traffic_by_client: dict[tuple[str, str], ClientTrafficCounters] = {}
         self._tracked_clients_max = 2 * CLIENTS_KEPT_AFTER_EVICTION
         self._traffic_at_last_eviction: TrafficSample = {}
@@ -34,7 +34,7 @@ class ClientTraffic:
         if call.request.refusal is not None:
             return UNATTRIBUTED_TRAFFIC_COUNTERS  # this includes JSON over HTTP/2, which the gateway counts
         try:
-            user = self._caller_identifier.caller(call).name
+            user = self._identity.caller(call).name
         except EtcdError:
             user = INVALID_TOKEN_USER_LABEL
         peer = call.connection.peer

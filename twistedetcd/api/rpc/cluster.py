@@ -21,7 +21,7 @@ class ClusterAPI:
 
     def __init__(self, member: EtcdServer, access: Access, allow_membership_changes: bool) -> None:
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._allows_membership_changes = allow_membership_changes
 
     def methods(self) -> dict[str, Method]:
@@ -42,7 +42,7 @@ class ClusterAPI:
         if request.linearizable:
             respond_from_deferred(
                 call,
-                self._authorizer.authorize_linearizable(call, check_authenticated),
+                self._access.authorize_linearizable(call, check_authenticated),
                 lambda _: self._reply_with_member_list(call),
             )
         else:
@@ -53,7 +53,7 @@ class ClusterAPI:
 
     def member_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         urls = parse_peer_urls(request.peerURLs)  # as in etcd, before authorization
-        self._authorizer.require_root(call, lambda: self._add_member(call, urls, request.isLearner))
+        self._access.require_root(call, lambda: self._add_member(call, urls, request.isLearner))
 
     def _add_member(self, call: ServerCall, urls: tuple[str, ...], is_learner: bool) -> None:
         if (
@@ -81,7 +81,7 @@ class ClusterAPI:
     def member_promote(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Promote a learner through the leader."""
         terms = call.request.terms
-        token = terms.token if terms is not None and self._authorizer.auth.enabled else None
+        token = terms.token if terms is not None and self._access.auth.enabled else None
         promoted = self._member.clustering.membership.promote(request.ID, token)
         response = rpc_pb2.MemberPromoteResponse()
         cancel_if_abandoned(call, promoted)

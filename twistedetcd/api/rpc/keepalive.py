@@ -42,7 +42,7 @@ class KeepAliveStream:
     def __init__(self, call: ServerCall, member: EtcdServer, access: Access, needs_leader: bool) -> None:
         self._call = call
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._renewals_in_flight: deque[_LeaseRenewal] = deque()
         self._queued_lease_ids = bytearray()
         """The lease IDs of the requests that have not begun, packed: a window holds over 10,000."""
@@ -73,7 +73,7 @@ class KeepAliveStream:
     def _start_renewal(self, lease_id: int) -> None:
         member = self._member
         header = member.header.encode_cached_read_header(member.store.revision, member.apply_loop.term)
-        has_auth = self._authorizer.auth.enabled
+        has_auth = self._access.auth.enabled
         if not (self._renewals_in_flight or has_auth):
             ttl = member.leases.try_fast_path_renewal(lease_id)
             if ttl is not None:
@@ -84,7 +84,7 @@ class KeepAliveStream:
         renewal = _LeaseRenewal(self, lease_id, header)
         self._renewals_in_flight.append(renewal)
         if has_auth:
-            self._authorizer.admit(
+            self._access.admit(
                 self._call,
                 lambda caller: self._check_lease_write_permission(caller, lease_id),
                 lambda caller: member.leases.renew(lease_id, renewal),
@@ -99,7 +99,7 @@ class KeepAliveStream:
     def _check_lease_write_permission(self, caller: Caller, lease_id: int) -> None:
         """Require write permission on all keys of the lease, since renewal keeps them alive."""
         check_authenticated(caller)
-        self._authorizer.permissions.check_lease_key_access(caller, lease_id, WRITE)
+        self._access.permissions.check_lease_key_access(caller, lease_id, WRITE)
 
     def process_renewals(self) -> None:
         """Send the completed responses in request order, and begin the waiting renewals that now fit."""

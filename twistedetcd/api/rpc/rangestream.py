@@ -31,7 +31,7 @@ class RangeStreamAPI:
 
     def __init__(self, member: EtcdServer, access: Access, chunk_bytes: int) -> None:
         self._member = member
-        self._authorizer = access
+        self._access = access
         self._chunk_bytes_target = chunk_bytes
 
     def build_grpc_method(self) -> Method:
@@ -51,15 +51,9 @@ class RangeStreamAPI:
         check_range(request)
         _reject_sorting_and_filters(request)
         member, store = self._member, self._member.store
-        admit = (
-            self._authorizer.when_authorized
-            if request.serializable
-            else self._authorizer.authorize_linearizable
-        )
-        caller = await admit(
-            call.call, lambda caller: self._authorizer.permissions.check_range(caller, request)
-        )
-        permit = self._authorizer.create_stream_permit(call.call)
+        admit = self._access.when_authorized if request.serializable else self._access.authorize_linearizable
+        caller = await admit(call.call, lambda caller: self._access.permissions.check_range(caller, request))
+        permit = self._access.create_stream_permit(call.call)
         permit.record_admission(caller)
         read = partial(self._run_authorized_read, call, permit, request)
         start, end = request.key, range_end_to_store_end(request.range_end)
@@ -96,8 +90,8 @@ class RangeStreamAPI:
         reading = self._member.continue_long_read(work, [request], call.call)
         call.cancel_if_abandoned(reading)
         result = await reading
-        if self._authorizer.auth.enabled:
-            self._authorizer.permissions.check_range(permit.current_caller(), request)
+        if self._access.auth.enabled:
+            self._access.permissions.check_range(permit.current_caller(), request)
         return result
 
     async def _send_chunk(self, call: LongRunningCall, chunk: bytes) -> None:

@@ -53,7 +53,8 @@ class Passwords:
         run: Runs a function in a small thread pool.
         cost: The bcrypt cost factor.
         randrange: Returns a random integer below its argument, for salts; called in that pool.
-        refuse: Returns the error for a password that does not fit in the queue, or has waited too long.
+        build_overload_error: Returns the error for a password that does not fit in the queue, or has waited
+            too long.
         now: The clock of the calls' deadlines; also called in that pool.
     """
 
@@ -62,7 +63,7 @@ class Passwords:
         run: RunInThread,
         cost: int = BCRYPT_COST,
         randrange: Callable[[int], int] = secrets.randbelow,
-        refuse: Callable[[], TooManyRequestsError] = TooManyRequestsError,
+        build_overload_error: Callable[[], TooManyRequestsError] = TooManyRequestsError,
         now: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._now = now
@@ -71,7 +72,7 @@ class Passwords:
         self._run_in_thread = run
         self._bcrypt_cost = cost
         self._randrange = randrange
-        self._build_overload_error = refuse
+        self._build_overload_error = build_overload_error
         self._queued_job_count = 0
 
     def hash(self, password: str, call: ServerCall | None) -> Deferred[bytes]:

@@ -77,14 +77,14 @@ class _LoadGenerator:
     def __init__(self, ctl: Invocation, key_bytes: int, value: bytes) -> None:
         self.error_counts: Counter[str] = Counter()
         self.latencies_seconds: list[float] = []
-        self._invocation = ctl
+        self._ctl = ctl
         self._key_prefix = os.fsencode(ctl.flags["prefix"])
         self._key_padding_bytes = bytes(key_bytes - 8)
         self._put_value = value
 
     async def put_random_key(self) -> None:
         """Write one random key and record the latency."""
-        ctl, clock = self._invocation, self._invocation.runtime.reactor
+        ctl, clock = self._ctl, self._ctl.runtime.reactor
         key = self._key_prefix + os.urandom(8) + self._key_padding_bytes
         channel = await ctl.channel()
         started_at = clock.seconds()
@@ -98,7 +98,7 @@ class _LoadGenerator:
         """Print each distinct error with its count."""
         if self.error_counts:
             lines = (f"FAIL: ERROR({reason}) -> {times}" for reason, times in self.error_counts.items())
-            self._invocation.output.write_lines(["FAIL: too many errors", *lines])
+            self._ctl.output.write_lines(["FAIL: too many errors", *lines])
 
 
 def _workload_from_load_flag(ctl: Invocation, loads: dict[str, _Workload]) -> _Workload:

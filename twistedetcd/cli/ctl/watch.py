@@ -110,7 +110,7 @@ class _WatchStream:
     """A stream that multiplexes watches, and resumes them after a lost connection."""
 
     def __init__(self, ctl: Invocation) -> None:
-        self._invocation = ctl
+        self._ctl = ctl
         self._watches_by_id: dict[int, _WatchWithEventCommand] = {}
         self._open_watch_call: IOpenCall | None = None
         self._watch_id_counter = count(1)
@@ -136,7 +136,7 @@ class _WatchStream:
         Args:
             run_forever: Keep running with no watches, because more may be added.
         """
-        ctl = self._invocation
+        ctl = self._ctl
         # A member without a leader receives no events, while another member may still have a leader.
         channel = ctl.runtime.connect(ctl.global_flag_values, await ctl.endpoints(), requires_leader=True)
         while self._watches_by_id or run_forever:
@@ -172,17 +172,15 @@ class _WatchStream:
             return
         if response.canceled:
             del self._watches_by_id[watch_id]
-            self._invocation.error_output.write_lines(
-                [f"watch was canceled ({_cancellation_message(response)})"]
-            )
+            self._ctl.error_output.write_lines([f"watch was canceled ({_cancellation_message(response)})"])
             if response.created:
                 response = WatchResponse(canceled=True)  # etcd's Go client synthesizes this response
         elif response.events:
             watch.request.start_revision = response.events[-1].kv.mod_revision + 1
         else:
             watch.request.start_revision = response.header.revision + 1
-            self._invocation.output.write_lines([f"progress notify: {response.header.revision}"])
-        self._invocation.display.print_response(response, self._event_lines(response))
+            self._ctl.output.write_lines([f"progress notify: {response.header.revision}"])
+        self._ctl.display.print_response(response, self._event_lines(response))
         if watch.command:
             call.pause()
             for event in response.events:
@@ -193,11 +191,11 @@ class _WatchStream:
         for event in response.events:
             yield Event.EventType.Name(event.type)
             records = [event.prev_kv, event.kv] if event.HasField("prev_kv") else [event.kv]
-            yield from self._invocation.display.key_value_lines(records)
+            yield from self._ctl.display.key_value_lines(records)
 
     async def _run_event_command(self, command: Sequence[str], event: Event) -> None:
         environ = {
-            **self._invocation.environ,
+            **self._ctl.environ,
             # etcdctl passes the header's revision, which is that of the response's last event, or later.
             "ETCD_WATCH_REVISION": str(event.kv.mod_revision),
             "ETCD_WATCH_EVENT_TYPE": quoted(Event.EventType.Name(event.type)),
@@ -205,13 +203,13 @@ class _WatchStream:
             "ETCD_WATCH_VALUE": quoted_bytes(event.kv.value),
         }
         try:
-            status = await self._invocation.runtime.run_subprocess(command, environ)
+            status = await self._ctl.runtime.run_subprocess(command, environ)
             reason = f"exit status {status}" if status else ""
         except CommandError as error:
             reason = str(error)
         if reason:
             words = " ".join(map(quoted, command))
-            self._invocation.error_output.write_lines([f"command [{words}] error ({reason})"])
+            self._ctl.error_output.write_lines([f"command [{words}] error ({reason})"])
             raise CommandError("")
 
 

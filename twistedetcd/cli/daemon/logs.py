@@ -50,13 +50,13 @@ _EVENT_MEMORY_OVERHEAD_BYTES = 1024  # the memory of an event, apart from its te
 
 
 class BufferedLogOutput:
-    """A text output that never blocks once its ``buffer`` has started.  ``out`` is a stream or a log file."""
+    """Writes text to a stream or a log file, and never blocks once its ``buffer`` has started."""
 
-    def __init__(self, name: str, out: Any) -> None:
-        self._output_stream = out
-        self.is_journal = is_journal(out)
+    def __init__(self, name: str, output_stream: Any) -> None:
+        self._output_stream = output_stream
+        self.is_journal = is_journal(output_stream)
         try:
-            self.buffer = LogBuffer(name, partial(write_all, out.fileno()))
+            self.buffer = LogBuffer(name, partial(write_all, output_stream.fileno()))
         except AttributeError, OSError:  # a file that rotates, or a stream in memory
             self.buffer = LogBuffer(name, self._write_lines)
 
@@ -102,10 +102,10 @@ class BufferedLogObserver:
 
 @implementer(ILogObserver)
 class _LineWritingObserver:
-    def __init__(self, out: TextIO | BufferedLogOutput, as_json: bool) -> None:
-        self._output_stream = out
+    def __init__(self, output_stream: TextIO | BufferedLogOutput, as_json: bool) -> None:
+        self._output_stream = output_stream
         self._format_event_as_line = as_json_line if as_json else as_console_line
-        self._is_journal = isinstance(out, BufferedLogOutput) and out.is_journal
+        self._is_journal = isinstance(output_stream, BufferedLogOutput) and output_stream.is_journal
 
     def __call__(self, event: LogEvent) -> None:
         line = self._format_event_as_line(event)

@@ -126,7 +126,7 @@ class _LiveImport:
         self,
         source: SourceCluster,
         should_cut_over: Callable[[], bool],
-        report: Callable[[str], None],
+        print_notice: Callable[[str], None],
         check_size: StoreSizeCheck,
     ) -> None:
         self._source_cluster = source
@@ -134,7 +134,7 @@ class _LiveImport:
         # Watch before downloading the snapshot, so that no event is compacted unread.
         self._change_stream = SourceChangeStream(source, source.status().header.revision + 1)
         self._should_cut_over = should_cut_over
-        self._print_notice = report
+        self._print_notice = print_notice
         self._check_store_size = check_size
         self._alarm = CutoverAlarm(source, time.monotonic, time.sleep)
         self._cutover_started_at = 0.0

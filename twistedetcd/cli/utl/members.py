@@ -46,12 +46,12 @@ def offline_wal_options() -> LogOptions:
 class StagedDataDirectory:
     """A member that is being written to a staging directory."""
 
-    def __init__(self, staged: DataDirectory, wal: str = DEFAULT_WAL) -> None:
-        self.directory = staged.member
-        self.snap_directory = staged.store.path
-        self._files = staged.files
-        self.layout = staged
-        self.wal = NewWAL(staged, wal, offline_wal_options())
+    def __init__(self, layout: DataDirectory, wal: str = DEFAULT_WAL) -> None:
+        self.directory = layout.member
+        self.snap_directory = layout.store.path
+        self._files = layout.files
+        self.layout = layout
+        self.wal = NewWAL(layout, wal, offline_wal_options())
 
     def copy_identity(self, source: DataDirectory) -> None:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""

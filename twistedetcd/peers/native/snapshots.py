@@ -62,8 +62,8 @@ class OutgoingSnapshot(ConnectionOwner):
         local_hello: This member's `Hello`.
         limits: The frame size limit and read timeout.
         message: The Raft snapshot message.
-        image: The database snapshot.
-        greet: Validates the peer's handshake; see `ConnectionOwner.greet`.
+        db_snapshot: The database snapshot.
+        validate_peer_hello: Validates the peer's handshake; see `ConnectionOwner.greet`.
         on_done: Called once with this transfer, whether it succeeded, and the reason if it failed.
     """
 
@@ -74,16 +74,16 @@ class OutgoingSnapshot(ConnectionOwner):
         local_hello: Hello,
         limits: PeerConnectionLimits,
         message: Message,
-        image: IImage,
-        greet: Callable[[PeerConnection, Hello], None],
+        db_snapshot: IImage,
+        validate_peer_hello: Callable[[PeerConnection, Hello], None],
         on_done: Callable[[OutgoingSnapshot, bool, str], None],
     ) -> None:
         self.member = message.to
         self._raft_message = message
-        self._db_snapshot = image
-        self._validate_peer_hello = greet
+        self._db_snapshot = db_snapshot
+        self._validate_peer_hello = validate_peer_hello
         self._on_transfer_finished: Callable[[OutgoingSnapshot, bool, str], None] | None = on_done
-        self._pump = SnapshotPump(clock, image, self)
+        self._pump = SnapshotPump(clock, db_snapshot, self)
         self._sent_bytes = self._running_crc = 0
         self._ack_timer = Timer(clock)
         self._connection = connection = PeerConnection(self, clock, limits, local_hello)

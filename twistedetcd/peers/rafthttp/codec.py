@@ -106,9 +106,9 @@ class RaftStreamDecoder:
 class _RecordFormats:
     """Parses records. It is separate from the decoder, with which a suspended parser would form a cycle."""
 
-    def __init__(self, bytes_max: int, sender: int, to: int) -> None:
+    def __init__(self, bytes_max: int, sender: int, recipient_id: int) -> None:
         self._message_bytes_max = bytes_max
-        self._sender_id, self._recipient_id = sender, to
+        self._sender_id, self._recipient_id = sender, recipient_id
         self._previous_append_term = self._last_appended_index = 0
 
     def _check_message_size(self, size: int) -> int:

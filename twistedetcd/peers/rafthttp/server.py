@@ -35,11 +35,11 @@ class RequestBodySink(Protocol):
 
 
 class BufferedBody:
-    """Collects a request body of at most ``bytes_max``, and passes it to ``handle``."""
+    """Collects a request body of at most ``bytes_max``, and passes it to ``on_complete_body``."""
 
-    def __init__(self, bytes_max: int, handle: Callable[[bytes], object]) -> None:
+    def __init__(self, bytes_max: int, on_complete_body: Callable[[bytes], object]) -> None:
         self._body_bytes_max = bytes_max
-        self._on_complete_body = handle
+        self._on_complete_body = on_complete_body
         self._body_buffer = bytearray()
 
     def write(self, data: bytes) -> None:

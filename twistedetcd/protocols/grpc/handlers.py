@@ -91,11 +91,15 @@ class _AsyncGeneratorReceiver:
     def __init__(
         self,
         call: Call,
-        parse: RequestDeserializer,
+        deserialize_request: RequestDeserializer,
         handle: Callable[[AsyncIterator[Any], Call], AsyncIterator[Any]],
         serialize: ResponseSerializer,
     ) -> None:
-        self._grpc_call, self._deserialize_request, self._serialize_response = call, parse, serialize
+        self._grpc_call, self._deserialize_request, self._serialize_response = (
+            call,
+            deserialize_request,
+            serialize,
+        )
         self._queued_requests: deque[bytes] = deque()
         self._is_half_closed = False
         self._next_request_deferred: Deferred[None] | None = None

@@ -35,17 +35,17 @@ def parse_timeout_header(value: bytes) -> float | Refusal:
     return Refusal(Code.INTERNAL, problem, _HTTP_BAD_REQUEST) if problem else seconds
 
 
-def find_request_refusal(request: Request, varying_value: float | Refusal | None) -> Refusal | None:
+def find_request_refusal(request: Request, per_call_value: float | Refusal | None) -> Refusal | None:
     """Return the reason to reject a request, if any. A bad content type precedes a bad timeout."""
     refusal = request.refusal
     has_bad_content_type = refusal is not None and refusal.http_status == _HTTP_UNSUPPORTED_MEDIA_TYPE
-    if isinstance(varying_value, Refusal) and not has_bad_content_type:
-        return varying_value  # the result of `parse_timeout_header`
+    if isinstance(per_call_value, Refusal) and not has_bad_content_type:
+        return per_call_value  # the result of `parse_timeout_header`
     return refusal
 
 
 class RequestParser:
-    """Parses header lists into requests. ``terms`` converts their metadata into ``request.terms``."""
+    """Parses header lists into requests. ``terms`` turns their metadata into ``request.terms``."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class RequestParser:
         counters: CallCounters | None = None,
     ) -> None:
         self._methods_by_path = methods
-        self._parse_metadata = terms
+        self._parse_terms = terms
         self._call_counters = counters
 
     def parse_request_headers(self, headers: list[Header]) -> Request:
@@ -64,8 +64,8 @@ class RequestParser:
         refusal = self._find_header_refusal(headers, fields, encoding)
         method = self._methods_by_path[fields[b":path"]] if refusal is None else Method()
         request = Request(method.unary, method.stream, encoding, tuple(headers), refusal)
-        if self._parse_metadata is not None:
-            request = request._replace(terms=self._parse_metadata(request))
+        if self._parse_terms is not None:
+            request = request._replace(terms=self._parse_terms(request))
         if self._call_counters is not None:  # last, because the label may depend on ``terms``
             request = request._replace(calls=self._call_counters.counts_for_request(request))
         return request

@@ -68,16 +68,16 @@ class CachedHeadersRequest:
 
     Args:
         entry: The cache entry.
-        connection: Sends the response.
+        http_channel: Sends the response.
 
     Attributes:
         received: Whether the body is complete.
         trailing_data: Input that followed the request.
     """
 
-    def __init__(self, entry: HeaderCacheEntry, connection: Connection) -> None:
+    def __init__(self, entry: HeaderCacheEntry, http_channel: Connection) -> None:
         self._cache_entry = entry
-        self._http_channel = connection
+        self._http_channel = http_channel
         self._response_status = 200
         self._encoded_response_headers = entry.encoded_response_headers
         self._response_body = b""

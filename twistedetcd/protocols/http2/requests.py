@@ -30,7 +30,7 @@ from twistedetcd.protocols.http2.hpack import Decoder, Header, HeaderBlockError,
 HeaderListParser = Callable[[list[Header]], Any]
 PerCallHeaderParser = Callable[[bytes], Any]
 PerCallHeaderValues = tuple[int | None, Any]
-"""A request's content-length and the interpreted value of its varying header."""
+"""A request's content-length and the interpreted value of its per-call header."""
 
 
 class RequestHeaderReader:
@@ -38,16 +38,16 @@ class RequestHeaderReader:
     The request header decoder and caches of one connection.
 
     Args:
-        interpret: Converts a valid header list to an immutable request.
-        varying: The name of a header that is not passed to ``interpret``.
-        interpret_varying: Converts that header's value.
+        parse_header_list: Converts a valid header list to an immutable request.
+        per_call_header_name: The name of a header that is not passed to ``parse_header_list``.
+        parse_per_call_header: Converts that header's value.
     """
 
     def __init__(
         self,
-        interpret: HeaderListParser,
-        varying: bytes = b"",
-        interpret_varying: PerCallHeaderParser | None = None,
+        parse_header_list: HeaderListParser,
+        per_call_header_name: bytes = b"",
+        parse_per_call_header: PerCallHeaderParser | None = None,
     ) -> None:
         self.requests_by_header_block: dict[bytes, Any] = {}
         """Cached requests, by encoded header block."""
@@ -60,9 +60,9 @@ class RequestHeaderReader:
         self._requests_by_header_list: dict[tuple[Header, ...], tuple[Any, int | None]] = {}
         self._header_list_cache_bytes = 0
         self._hpack_decoder = Decoder(list_bytes_max=HEADER_LIST_BYTES_MAX)
-        self._parse_header_list = interpret
-        self._per_call_header_name = varying
-        self._parse_per_call_header = interpret_varying
+        self._parse_header_list = parse_header_list
+        self._per_call_header_name = per_call_header_name
+        self._parse_per_call_header = parse_per_call_header
 
     def request_for_header_block(
         self, stream_id: int, block: bytes
@@ -89,18 +89,18 @@ class RequestHeaderReader:
             StreamFaultError: The headers are not a valid request.
         """
         headers = self._decode_header_block(stream_id, block)
-        varying_value = None
+        per_call_value = None
         if self._parse_per_call_header is not None:
             value = self._pop_per_call_header(headers)
             if value is not None:
                 if problem := find_header_value_error(value):
                     raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
-                varying_value = self._parse_per_call_header(value)
+                per_call_value = self._parse_per_call_header(value)
         if headers != self.last_header_fields:  # quick, since fields from the table are the same objects
             self._last_parsed_request = self._request_for_header_list(stream_id, headers)
             self.last_header_fields = headers
         request, length = self._last_parsed_request
-        extra = None if length is None and varying_value is None else (length, varying_value)
+        extra = None if length is None and per_call_value is None else (length, per_call_value)
         if not self._hpack_decoder.has_table_changed and len(headers) <= CACHED_BLOCK_FIELDS_MAX:
             self._cache_by_header_block(block, request, extra)
         return request, extra
@@ -133,12 +133,12 @@ class RequestHeaderReader:
 
         A misplaced one is left in the list for validation to reject.
         """
-        varying = self._per_call_header_name
+        per_call_name = self._per_call_header_name
         at = len(headers)
         while at:  # most clients send it near the end
             at -= 1
             name, value = headers[at]
-            if name == varying:
+            if name == per_call_name:
                 if at + 1 < len(headers) and headers[at + 1][0][:1] == b":":
                     return None
                 del headers[at]

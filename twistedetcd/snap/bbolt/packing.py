@@ -70,12 +70,12 @@ class PagePacker:
     Generates a file's pages in order, buffering only a few leaves and one branch per tree level.
 
     Attributes:
-        next_page_number: The next unassigned page number, initially ``first``.
+        next_page_number: The next unassigned page number, initially ``first_page_number``.
     """
 
-    def __init__(self, first: int, leaf_bytes: int = LEAF_BYTES) -> None:
+    def __init__(self, first_page_number: int, leaf_bytes: int = LEAF_BYTES) -> None:
         self._leaf_bytes = leaf_bytes
-        self.next_page_number = first
+        self.next_page_number = first_page_number
 
     def bucket(self, pairs: Iterable[KeyValuePair]) -> Generator[Page, None, bytes]:
         """Yield the pages for a bucket's sorted pairs; return the value to store in its parent bucket."""

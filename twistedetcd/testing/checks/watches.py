@@ -68,7 +68,7 @@ class _WatchChecker:
         expected: Sequence[ExpectedWatchEvent],
         compactions: RunningMaximum,
     ) -> None:
-        self._watch, self._witness, self._highest_compact_revision = watch, witness, compactions
+        self._watch, self._witness, self._compactions = watch, witness, compactions
         self._expected_events = expected
         # Position of the next expected event; earlier ones were delivered or compacted.
         self._next_event_position = bisect_left(
@@ -90,7 +90,7 @@ class _WatchChecker:
         created = False
         for at, response in self._watch.received:
             # A compaction with the same timestamp may have preceded this response.
-            self._compact_revision = self._highest_compact_revision.maximum_at_or_before(at)
+            self._compact_revision = self._compactions.maximum_at_or_before(at)
             found = None
             if self._watch_end_reason and not response.canceled:
                 found = self._new_violation(

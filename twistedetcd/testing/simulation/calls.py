@@ -46,13 +46,13 @@ class OneWayRPCChannel:
     Args:
         world: The simulated world.
         random: The source of message loss and delay.
-        road: The network conditions.
+        network_conditions: The network conditions.
     """
 
-    def __init__(self, world: World, random: Random, road: NetworkConditions) -> None:
+    def __init__(self, world: World, random: Random, network_conditions: NetworkConditions) -> None:
         self._clock = world.clock
         self._random = random
-        self._network_conditions = road
+        self._network_conditions = network_conditions
         self._last_arrival_time = 0.0
         self.is_broken = False
 
@@ -78,8 +78,8 @@ class ClientCall:
         world: The simulated world.
         random: The source of message loss and delay.
         road: The network conditions.
-        received: Called with each message that comes back.
-        ended: Called once with the final status code and message.
+        on_response_message: Called with each message that comes back.
+        on_final_status: Called once with the final status code and message.
         headers: Metadata that goes with every call of the client.
 
     Attributes:
@@ -92,16 +92,16 @@ class ClientCall:
         world: World,
         random: Random,
         road: NetworkConditions,
-        received: Callable[[bytes], object],
-        ended: Callable[[Code, str], object],
+        on_response_message: Callable[[bytes], object],
+        on_final_status: Callable[[Code, str], object],
         headers: tuple[Header, ...] = (),
     ) -> None:
         self._channel_to_member, self._channel_to_client = (
             OneWayRPCChannel(world, random, road),
             OneWayRPCChannel(world, random, road),
         )
-        self._on_response_message = received
-        self._on_final_status = ended
+        self._on_response_message = on_response_message
+        self._on_final_status = on_final_status
         self._request_headers = headers
         self._server_side_call: ServerSideCall | None = None
         self.has_ended = False

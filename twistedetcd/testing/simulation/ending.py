@@ -183,9 +183,9 @@ async def _read_history_since(caller: Caller, machine: Machine, compacted: int, 
 class _WatchEventReader:
     """A watch that collects all events in a range of revisions."""
 
-    def __init__(self, caller: Caller, machine: Machine, start: int, until: int) -> None:
+    def __init__(self, caller: Caller, machine: Machine, start: int, target_revision: int) -> None:
         self._machine = machine
-        self._target_revision = until
+        self._target_revision = target_revision
         self._collected_events: list[Event] = []
         self.events_deferred: Deferred[list[Event]] = Deferred()
         self._timeout_timer = caller.world.clock.callLater(

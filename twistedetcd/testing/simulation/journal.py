@@ -115,20 +115,20 @@ class _JournalRecordReader:
     """A cursor over the fields of a journal record."""
 
     def __init__(self, data: bytes) -> None:
-        self._record_bytes = data
+        self._data = data
         self._read_offset = len(b"journal")
 
     def read_uint32(self) -> int:
         self._read_offset += 4
-        return int.from_bytes(self._record_bytes[self._read_offset - 4 : self._read_offset], "big")
+        return int.from_bytes(self._data[self._read_offset - 4 : self._read_offset], "big")
 
     def read_field(self) -> bytes | None:
         length = self.read_uint32()
         if length == _DELETION_MARKER_LENGTH:
             return None
         self._read_offset += length
-        return self._record_bytes[self._read_offset - length : self._read_offset]
+        return self._data[self._read_offset - length : self._read_offset]
 
     def read_fields(self) -> Iterator[bytes | None]:
-        while self._read_offset < len(self._record_bytes):
+        while self._read_offset < len(self._data):
             yield self.read_field()

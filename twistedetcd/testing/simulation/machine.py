@@ -51,7 +51,7 @@ class Machine:
         config: The configuration of the member on this host.
         sync_in_thread: Whether the WAL is fsynced in a thread.
         number: The member ID, or ``None`` to derive it from the initial cluster in ``config``.
-        entrance: Callable that returns the cluster ID and member list when the member joins a cluster.
+        fetch_join_info: Callable that returns the cluster ID and member list when the member joins a cluster.
 
     Attributes:
         member_id: The id of its member.
@@ -77,10 +77,10 @@ class Machine:
         config: Config,
         sync_in_thread: bool = True,
         number: int | None = None,
-        entrance: Callable[[Machine], JoinInfo] | None = None,
+        fetch_join_info: Callable[[Machine], JoinInfo] | None = None,
     ) -> None:
         self.world = world
-        self._fetch_join_info = entrance
+        self._fetch_join_info = fetch_join_info
         self.config = config
         self.name = config.name
         self.url = config.initial_advertise_peer_urls[0]

@@ -26,7 +26,7 @@ class RevisionHistory:
     """
 
     def __init__(self, world: World) -> None:
-        self._simulation_environment = world
+        self._world = world
         self._changes_by_revision: dict[int, Change] = {}
         self._revision_at_start: dict[MemberProcess, int] = {}
         world.on_ready.append(self._check_caught_up)
@@ -62,7 +62,7 @@ class RevisionHistory:
         revision, required = process.assembly.member.store.revision, self._revision_at_start.pop(process, 0)
         if revision < required:
             text = f"ready while behind: at revision {revision}, but {required} was applied before it started"
-            self._simulation_environment.problem(process.machine.name, text)
+            self._world.problem(process.machine.name, text)
 
     def record_events(self, member_name: str, events: Sequence[bytes]) -> None:
         """Record a member's watch events and report any revision that differs from earlier reports."""
@@ -73,15 +73,13 @@ class RevisionHistory:
         for revision, changed in by_revision.items():
             known = self._changes_by_revision.get(revision)
             if known is None:
-                self._changes_by_revision[revision] = Change(
-                    revision, changed, self._simulation_environment.clock.seconds()
-                )
+                self._changes_by_revision[revision] = Change(revision, changed, self._world.clock.seconds())
             elif known.events != changed:
                 text = (
                     f"revision {revision} is {_format_events(changed)} here, "
                     f"and {_format_events(known.events)} elsewhere"
                 )
-                self._simulation_environment.problem(member_name, text)
+                self._world.problem(member_name, text)
 
 
 @implementer(IWatchReceiver)
@@ -90,9 +88,9 @@ class ChangeListener:
 
     ready = True
 
-    def __init__(self, chronicle: RevisionHistory, process: MemberProcess) -> None:
+    def __init__(self, revision_history: RevisionHistory, process: MemberProcess) -> None:
         assert process.assembly is not None, "the member must be initialized"
-        self._revision_history = chronicle
+        self._revision_history = revision_history
         self._member_process = process
         self._watches = process.assembly.member.watches
         self._watches.watch(b"\0", b"", self)

@@ -98,23 +98,27 @@ class WatchStream:
     A gRPC stream that carries one watch and records its responses.
 
     Args:
-        watcher: The watcher.
+        watch_client: The watcher.
         machine: The machine whose member serves it.
         request: The request of the watch.
-        continues: The earlier watch that this one resumes, if any.
+        previous_watch: The earlier watch that this one resumes, if any.
 
     Attributes:
         closed: Fires with the recorded watch when the stream ends.
     """
 
     def __init__(
-        self, watcher: WatchClient, machine: Machine, request: WatchCreateRequest, continues: Watch | None
+        self,
+        watch_client: WatchClient,
+        machine: Machine,
+        request: WatchCreateRequest,
+        previous_watch: Watch | None,
     ) -> None:
-        self._watch_client = watcher
-        self._caller = caller = watcher.caller
+        self._watch_client = watch_client
+        self._caller = caller = watch_client.caller
         self._clock = caller.world.clock
         self._create_request = request
-        self._previous_watch = continues
+        self._previous_watch = previous_watch
         self._called_at = self._clock.seconds()
         self._timestamped_responses: list[tuple[float, WatchResponse]] = []
         self._machine = machine

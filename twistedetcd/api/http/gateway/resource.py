@@ -39,7 +39,7 @@ class Gateway(Page):
     """
     Serves the gRPC methods as JSON under ``/v3/`` and ``/v3beta/``.
 
-    ``certificates`` says whether client certificate authentication is enabled. The body limit is twice the
+    ``uses_client_cert_auth`` is the setting of ``--client-cert-auth``. The body limit is twice the
     protobuf limit ``message_bytes_max``, to allow for base64 and field names.  ``counters`` counts the calls
     together with those that arrive over gRPC.
     """
@@ -51,13 +51,13 @@ class Gateway(Page):
         member: EtcdServer,
         methods: Mapping[bytes, Method],
         message_bytes_max: int,
-        certificates: bool = False,
+        uses_client_cert_auth: bool = False,
         counters: CallCounters | None = None,
     ) -> None:
         super().__init__(member)
         self._grpc_methods = methods
         self._counters = counters or CallCounters()
-        self._uses_client_cert_auth = certificates
+        self._uses_client_cert_auth = uses_client_cert_auth
         self._line_encoder = StreamLineEncoder()
         self.body_bytes_max = 2 * message_bytes_max
         self._limits = RequestLimits(

@@ -171,7 +171,7 @@ class RestartRehearser:
             files,
             open_backend,
             lambda directory: wal_options,
-            closers=[],  # The copy is only memory.
+            cleanup_callbacks=[],  # The copy is only memory.
             find_received_store=JournalReplacementStore.find_snapshot,
         )
 
