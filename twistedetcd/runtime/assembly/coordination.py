@@ -1,7 +1,7 @@
 """
 The part of `twistedetcd.runtime.assembly.member` that connects a member to its peers.
 
-The guards come first, so that every component that proposes or sends is constructed with its guard.
+`GoEtcdGuard` is built before the components that propose or send, because they take it as an argument.
 """
 
 from collections.abc import Callable, Sequence
@@ -131,7 +131,8 @@ class CoordinationAssembly:
         cluster.on_attributes_published.append(self._capabilities.poll_stale_capabilities)
         self.go_etcd_guard = GoEtcdGuard(cluster, peers, self._capabilities)
         self.leader_connection = LeaderConnection(raft, peers.is_connected, lambda: role.configuration.voters)
-        # A member whose link is faster than the writes is never more than one store behind after a snapshot.
+        # The log held for a member that is catching up may grow to the size of the store.  If that member
+        # receives data faster than clients write, less than that is written while it receives a snapshot.
         quota_bytes = config.quota_backend_bytes if config.quota_backend_bytes > 0 else DEFAULT_QUOTA_BYTES
         self._log_holds = LogHolds(
             host.clock.seconds,
@@ -141,7 +142,7 @@ class CoordinationAssembly:
         )
 
     def build_log_trimmer(self, log: CatchUpLog) -> LogTrimmer:
-        """Build what keeps the log for lagging members."""
+        """Build the trimmer, which decides how much of the Raft log is kept for lagging members."""
         config = self._config
         bytes_max = (
             EXPLICIT_ENTRIES_BYTES_MAX if config.has_explicit_catchup_entries else log.limits.memory_bytes
@@ -158,7 +159,6 @@ class CoordinationAssembly:
         turn: Turn,
         origins: PeerOrigins,
     ) -> RaftNodePeers:
-        """Build what the raft node sends through."""
         host = self._host
         guard = GoEtcdReplicationGuard(self.go_etcd_guard, self._capabilities, apply_loop, trimmer)
         snapshots = SnapshotSender(

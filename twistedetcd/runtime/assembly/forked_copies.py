@@ -1,8 +1,9 @@
 """
-Saves a member's store before a snapshot that contradicts it replaces it.
+Saves a copy of a member's store before it is replaced by a leader's snapshot that has other writes.
 
 If the disks of a majority were rolled back, this member may have the only copy of acknowledged writes.  Raft
-cannot tell once the leader has trimmed its log, but both stores are then on this disk.
+cannot detect that once the leader has trimmed its log.  But when the leader's snapshot arrives, both stores
+are on this member's disk, and can be compared.
 
 The copy is made after raft has accepted the snapshot, and before the WAL records it.  No entry is applied in
 between, and a restart still opens the old store.  So a member that cannot make the copy stops, and keeps its
@@ -41,7 +42,7 @@ class ReplacedStore(NamedTuple):
 
 
 class ForkedCopies:
-    """Makes the copies, and warns of them.  Only the operator removes a copy."""
+    """Copies a store that contradicts the leader's snapshot, and warns until an operator removes the copy."""
 
     _log = Logger()
 
@@ -63,7 +64,6 @@ class ForkedCopies:
         self._is_stopped = True
 
     def warnings(self) -> Iterator[MemberWarning]:
-        """Warn for as long as a copy exists."""
         with suppress(OSError):  # An error does not prove that the copy is gone.
             self._paths = set(filter(self._files.exists, self._paths))
         for path in sorted(self._paths):
@@ -121,7 +121,7 @@ class ForkedCopies:
         )
         try:
             digest = await self._write(image, unfinished)
-            # With the digest in its name, a copy can replace only an equal one, which a crash has left.
+            # The name has the digest, so the rename can overwrite only an equal copy from before a crash.
             name = f"{FORKED_PREFIX}{self._store.keys.revision}-{digest[:4].hex()}.db"
             path = os.path.join(self._directory, name)
             await run(partial(rename_durably, files, unfinished, path))

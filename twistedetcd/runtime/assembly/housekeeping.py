@@ -102,11 +102,11 @@ class Housekeeping:
             self.periodic_tasks.append(self._space_manager)
 
     def _is_beside_etcd(self) -> bool:
-        """Return whether compactions and alarms are left to the operator of a cluster with Go etcd."""
+        """Return whether a peer may run Go etcd.  Compactions and alarms are then left to the operator."""
         guard = self._clustering.go_etcd_guard
         if self._config.initial_cluster_state == "auto":
-            # A peer that was down when this member joined can stay unknown for weeks, and no operator would
-            # make space meanwhile. If it does run etcd, it can apply compactions and alarm changes.
+            # Count only known etcd peers: one that is down can stay unknown for weeks, and no operator would
+            # make space meanwhile.  If that peer does run etcd, it can apply compactions and alarm changes.
             return bool(guard.etcd_peer_ids)
         return guard.may_have_go_etcd
 

@@ -156,7 +156,7 @@ class Monitoring:
         """
         Verify the store periodically if that is enabled, and leave any damage to a `DamageHandler`.
 
-        Otherwise nothing would check the store again, and damage that other work finds stops the member.
+        With verification disabled, nothing would check the store again.  Any damage then stops the member.
         """
         host, disk, transfer = self._host, self._disk, self._storage.snapshot_transfer
         if not config.checksum_verify_interval_seconds:

@@ -1,7 +1,8 @@
 """
-Finds a member its cluster, or its data, before it opens.
+Finds a cluster to join, or a backup to restore, before a member opens its data directory.
 
-A new member asks its peers (``static``), perhaps after ``v3_discovery``.  With ``unattended``, it instead
-enrolls itself (``auto``) or restores a backup (``restoring``).  Enrollment may end in a restore, so ``auto``
-uses ``restoring``; what both need is in ``waiting`` and ``restore_environment``.
+A new static member queries its peers (``static``), perhaps after ``v3_discovery``.  A self-managing member,
+or one with ``--restore-if-empty``, goes through ``unattended`` instead.  It then forms or joins a cluster
+(``auto``), or restores a backup (``restoring``).  ``auto`` uses ``restoring``, because empty seeds may
+restore.  What both packages need is in ``waiting`` and ``restore_environment``.
 """

@@ -35,7 +35,7 @@ class RestoreEnvironment:
     """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
     load_snapshot: SnapshotLoader
     require_target: Callable[[], None] = lambda: None
-    """Raises `OSError` if the target does not exist, although it lists as empty.  Blocks."""
+    """Raises `OSError` if the target's directory is missing, which a listing would show as empty.  Blocks."""
     with_retries: Callable[[Target], Target] = lambda target: target
     """Makes a target repeat its reads after an error."""
     wall_clock: Callable[[], float] = time.time

@@ -59,7 +59,7 @@ async def open_unattended(
     last_failure: LastFailure | None,
 ) -> None:
     """
-    Find the member its data or its place, and open it.
+    Open the member on its data.  If it has no usable data, first join or form a cluster, or restore a backup.
 
     Args:
         config: The member's configuration.
@@ -82,7 +82,7 @@ async def open_unattended(
 
     def on_waiting(step: str) -> None:
         steps.on_waiting(step)
-        # The lock's holder probably holds the ports.
+        # The process that holds the directory's lock probably listens on the metrics ports too.
         if config.restore_if_empty and step != AwaitedStep.DIRECTORY_LOCK:
             probes.open()
 

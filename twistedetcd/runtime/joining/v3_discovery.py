@@ -120,7 +120,7 @@ class _DiscoveryRegistration:
         # etcd normalizes the path too.
         token_prefix = normpath(f"{REGISTRY_KEY_PREFIX}/{config.discovery_token}")
         self._size_key = f"{token_prefix}/_config/size"
-        # The character 0 follows the slash.
+        # "0" is the byte after "/", so this range holds exactly the keys below "members/".
         self._members_key_range = (f"{token_prefix}/members/".encode(), f"{token_prefix}/members0".encode())
         local_id = member_id(config.initial_advertise_peer_urls, config.discovery_token)
         self._local_registration_key = f"{token_prefix}/members/{local_id:x}"
@@ -128,8 +128,8 @@ class _DiscoveryRegistration:
             f"{config.name}={url}" for url in config.initial_advertise_peer_urls
         )
         self._is_registered = False
-        """Whether this process has registered; repeating it lets members sharing a URL overwrite forever."""
-        self._consecutive_failure_count = 0  # consecutive failures
+        """Allows only one put.  Otherwise two members with one URL would overwrite their key forever."""
+        self._consecutive_failure_count = 0
 
     async def discover_cluster(self) -> Config:
         """Query the discovery service, retrying with backoff, until all initial members are known."""
@@ -227,7 +227,6 @@ class _DiscoveryRegistration:
             watch.ended.cancel()
 
     def _config_with_discovered_members(self, values: Sequence[str]) -> Config:
-        """Return the configuration with ``initial_cluster`` built from the members' registrations."""
         urls_by_name: dict[str, list[str]] = {}
         for value in values:
             registered_urls: dict[str, list[str]] = {}

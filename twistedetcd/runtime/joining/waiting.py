@@ -36,7 +36,7 @@ class WaitingResponder(Responder, Protocol):
 
 
 class AutoEnvironment(NamedTuple):
-    """The machine on which a member waits: real in `twistedetcd.service`, simulated in tests."""
+    """The clock, files and network of a member that has not opened: real in ``unattended``, or simulated."""
 
     clock: IReactorTime
     files: IFiles
@@ -57,15 +57,16 @@ class InProgress(MustWait):
 
 
 class NeedsOperator(MustWait):
-    """The member waits for something that a healthy member never waits for, however briefly."""
+    """A wait that no normal start has, so it is a real warning from the first moment, and never routine."""
 
 
 class WaitLog:
     """
-    Logs why a member waits, unless it has just done so.
+    Logs why a member waits, and repeats an unchanged reason only every `REPEAT_LOG_SECONDS`.
 
     Args:
-        routine_seconds: How long a healthy member may wait too.  After that, the reason is logged again.
+        routine_seconds: How long a normal start may wait.  Until then, reasons are logged as `routine`.  A
+            reason that lasts longer is logged again as a real warning.
     """
 
     def __init__(self, clock: IReactorTime, routine_seconds: float = 0.0) -> None:
@@ -101,9 +102,9 @@ class WaitLog:
 
 async def lock_enrollment(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
     """
-    Exclude a second member while no WAL is open, and return whether that had to wait.
+    Lock a file that keeps a second process out while no WAL is open.  Return it, and whether this waited.
 
-    The lock on the data directory does that too, but some file systems cannot lock a directory.
+    The lock on the data directory has the same purpose, but some file systems cannot lock a directory.
     """
     files, has_waited = directory.files, False
     while True:

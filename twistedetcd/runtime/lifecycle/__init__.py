@@ -1,7 +1,7 @@
 """
 A member's life, from the lock of its data directory to the unlock.
 
-``member_run`` has the steps and all of their state, and reaches the machine only through a ``member_host``.
-The real one is ``local_host``, which uses the other modules here for threads, files and ports.  The
-simulator has its own.
+``member_run`` has the steps and all of their state.  It reaches the machine only through the interface in
+``member_host``.  ``local_host`` implements that interface with real threads, files and ports, using the other
+modules here.  The simulator has its own implementation.
 """

@@ -63,7 +63,7 @@ class CertificateInspector:
         self._client, self._peer = client_tls_options(config), peer_tls_options(config)
         self._fingerprints: list[object] | None = None
         self._report = CertificateReport()
-        # A list that has been missing since the start must not keep renewed certificates out of the report.
+        # A --peer-crl-file that has been missing since the start must not make each later reload fail.
         self._expects_peer_crl = not can_start_without_peer_crl(config)
 
     def renew_and_inspect(self) -> CertificateReport:
@@ -112,7 +112,7 @@ def _paths_of(options: TLSOptions) -> Iterator[str]:
 
 
 def _read_file(flag: str, path: str) -> CertificateFile:
-    """Leave out a certificate that the same file also has in a renewed form, with the same name and key."""
+    """Read a file's certificates.  Of several with the same subject and key, keep the last to expire."""
     by_expiry = sorted(read_certificates(path), key=lambda certificate: certificate.not_valid_after_utc)
     return CertificateFile(
         flag, path, list({_identity_of(certificate): certificate for certificate in by_expiry}.values())

@@ -19,7 +19,7 @@ from twistedetcd import __version__
 from twistedetcd.util.logger import Logger
 
 NICENESS = 10
-"""Lets requests go first, but still leaves the child a tenth of a busy core."""
+"""The child's priority is below the member's, but it still gets a tenth of a busy core."""
 PARENT_CHECK_SECONDS = 1.0
 
 _log = Logger()
@@ -29,7 +29,7 @@ def call_in_child_process[Result](work: Callable[[], Result]) -> Result:
     """
     Return the result of a picklable function without side effects.  This blocks.
 
-    If no child can run it, as in a frozen program or after an upgrade of the installed files, it runs here.
+    If no child can run the function, as in a frozen program or after an upgrade, it runs in this thread.
 
     Raises:
         OSError: The function raised it, or the child was killed.

@@ -43,8 +43,9 @@ class LocalMember:
         """
         Close the peer connections, and the client ports unless the application serves there.
 
-        A standalone member's exit does that.  If an embedded member kept them, clients would keep calling
-        it, and its peers would count it towards the quorum that the removal of another member must leave.
+        A standalone member closes them by exiting, but the process of a failed embedded member continues.
+        With open connections, clients would keep calling that member.  Its peers would also count it as
+        healthy, and so allow the removal of another member that the quorum needs.
         """
         member = self.assembly.member
         if not member.has_failed:

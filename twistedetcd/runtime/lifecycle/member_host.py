@@ -41,7 +41,7 @@ class OpenMember(Protocol):
 
 class MemberHost(Protocol):
     """
-    The machine of one service, over all of its runs.
+    The machine on which one service runs its member.  The same host serves every start of that service.
 
     Attributes:
         reactor: Schedules monotonic timers, from the first `prepare` on.
@@ -53,7 +53,7 @@ class MemberHost(Protocol):
 
     @property
     def config(self) -> Config:
-        """The configuration, with what the starts so far have discovered."""
+        """The configuration, including the peers, addresses and ports that starts have discovered so far."""
 
     @property
     def files(self) -> IFiles:
@@ -76,7 +76,7 @@ class MemberHost(Protocol):
         """Return whether to `open` the member without `join`, which may have to wait for other members."""
 
     async def join(self, steps: JoinSteps, last_failure: LastFailure | None) -> None:
-        """Find the member its cluster or its data, and then call ``steps.open_member``."""
+        """If necessary, find a cluster to join or a backup to restore; then call ``steps.open_member``."""
 
     def open(
         self, join_info: JoinInfo | None, resources: Resources, on_failure: Callable[[Failure], None]

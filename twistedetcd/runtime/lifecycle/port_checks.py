@@ -16,7 +16,7 @@ from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 from twistedetcd.sockets.listening import check_addresses_available
 
 AddressGroups = list[tuple[Sequence[Address], bool]]
-"""The argument of `check_addresses_available`."""
+"""Groups of addresses to bind, each with whether it uses ``SO_REUSEPORT``."""
 
 
 def client_address_groups(config: Config) -> AddressGroups:
@@ -63,5 +63,5 @@ def check_ports_before_bootstrap(
 
 
 def _can_be_checked(address: Address) -> bool:
-    """The directory of a Unix socket may be the data directory, which the start has yet to create."""
+    """Return false for a Unix socket in a missing directory: the start may yet create that directory."""
     return not address.path or os.path.isdir(os.path.dirname(address.host) or ".")

@@ -78,7 +78,7 @@ class ThreadPoolService(Service):
     def _start_threads_for_jobs(self) -> None:
         needed = min(self.in_flight, self._threads_max)
         if len(self._threads) < needed and self.running and not self._retry_timer.is_pending:
-            # The retries outlast these jobs, so that a long shortage logs one warning.
+            # Retry for ``needed`` threads even after these jobs end, so that a long shortage warns only once.
             start_or_retry(self._retry_timer, partial(self._start_threads, needed))
 
     def _start_threads(self, count_min: int) -> None:

@@ -21,7 +21,7 @@ from twistedetcd.wire import Metadata, decode_metadata
 
 
 class DirectoryInspection:
-    """Looks at a member's directories again in each call.  The methods block."""
+    """Inspects the data and WAL directories.  It caches nothing, as a volume may arrive late.  Blocks."""
 
     def __init__(self, directory: DataDirectory, wal: SelectedWAL) -> None:
         self._directory = directory
@@ -29,7 +29,7 @@ class DirectoryInspection:
         self._wal = wal
 
     def may_be_usable(self) -> bool:
-        """Return whether the data is worth opening."""
+        """Return whether a WAL exists, belongs to this data directory, and no damage has been recorded."""
         return self._wal.exists() and read_damage(self._directory) is None and self._find_stray_wal() is None
 
     def is_unused(self) -> bool:
@@ -38,13 +38,13 @@ class DirectoryInspection:
         return not self._files.list(self._directory.store.path) and (record is None or record.owner is None)
 
     def knows_of_replacement(self) -> bool:
-        """Return whether this member has seen the cluster itself remove it."""
+        """Return whether this member's files record that the cluster, and not an operator, removed it."""
         status = self._stored_status()
         return status.member_id in status.replaced_ids
 
     def find_unusable_data(self, error: BaseException | None, status: Status | None) -> UnusableData | None:
         """
-        Return why the data cannot be used, or ``None`` if it may be, or if there is none.
+        Return why the data cannot be used, or ``None`` if it may be usable or the directory is empty.
 
         Args:
             error: Why the member has just stopped, or failed to open.
@@ -100,7 +100,7 @@ class DirectoryInspection:
         return UnusableData(damage, status, wal_member_id=owner.node_id)
 
     def _read_wal_owner(self) -> Metadata | None:
-        # Opening the WAL reports any damage.  It also waits for a lock.
+        # Errors are left to the member's opening of the WAL, which reports damage and waits for a lock.
         with suppress(WALError, ValueError):
             metadata = read_metadata(self._wal)
             return None if metadata is None else decode_metadata(metadata)

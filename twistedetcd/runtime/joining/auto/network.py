@@ -99,7 +99,7 @@ class _DialListener(ConnectionOwner):
 
 
 class _WaitingRoot(PeerRoot):
-    """Serves the requests of this mode."""
+    """Serves the status requests of self-managing members, and refuses every other path."""
 
     def __init__(self, responder: WaitingResponder) -> None:
         super().__init__()

@@ -40,7 +40,7 @@ async def open_when_ready(
     Args:
         config: The member's configuration.
         environment: The machine.
-        open_member: Opens the data directory, given the new member's place if it has no WAL.
+        open_member: Opens the data directory.  A member that has just enrolled is given its ID and its peers.
         last_failure: How the member has just stopped in this process, if it may reopen after that.
 
     Raises:
@@ -67,7 +67,7 @@ async def open_when_ready(
         if isinstance(error, DirectoryChangedError):
             await wait_until_settled(environment.clock, directory)
             error = status = None
-        # After a late mount, or a move of the directory, the member holds the lock of another directory.
+        # Lock again: after a late mount or a move, the path leads to a directory that is not yet locked.
         if await environment.lock_data_directory():
             error = status = None  # The other program may have changed the data.
         if error is None and not directory.has_automatic_restore and has_data():

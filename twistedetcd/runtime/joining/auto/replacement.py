@@ -1,10 +1,10 @@
 """
-A member whose data is unusable has itself removed, and only then sets that data aside.
+A member whose data is unusable asks the leader to remove its ID, and only then moves that data aside.
 
-1. Ask whether the removal would succeed.
-2. If it has already happened, find out who did it.  After an operator's removal, stay out.
-3. Record the decision, so that no later start uses the data, and ask until the removal has committed.
-4. Rename the data.  The record goes with it, last, which leaves an empty directory.
+1. Ask the leader whether the removal would succeed.
+2. If the ID is already removed, find out who removed it.  After an operator's removal, do not rejoin.
+3. Record the decision on disk, so that no later start uses the data.  Then ask until the removal commits.
+4. Move the data aside.  The record is moved last, so that a start after a crash still finds it.
 
 Before each step the member looks at its directories again, because a missing volume may have arrived.
 """
@@ -46,13 +46,13 @@ class UnusableData(NamedTuple):
 
     damage: Damage
     last_status: Status
-    """What is known of the member that it belongs to."""
+    """What is known of the member to which the data belongs."""
     is_proven_damaged: bool = False
     """Whether the damage is recorded.  Otherwise a part of the data is missing, and may yet arrive."""
     is_removed: bool = False
     """Whether nothing is wrong with the data, but its member is said to be removed."""
     wal_member_id: int = 0
-    """The member that a separate WAL belongs to, if that is not the directory's."""
+    """The member ID in the WAL, if the data directory belongs to another member or to none; otherwise 0."""
 
 
 class Replacement:
@@ -123,7 +123,7 @@ class Replacement:
         return succeed(encode(self._client.local_status(State.DAMAGED, self._process_identity)))
 
     async def _decide(self) -> bool:
-        """Return whether the data is to be set aside, or else to be opened again."""
+        """Return true once the data may be moved aside, or false if it is to be opened again."""
         client, local = self._client, self._data.last_status
         member_id = local.member_id or self._data.wal_member_id
         # The seeds may have been changed since this member's removal.

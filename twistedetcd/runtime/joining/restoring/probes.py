@@ -1,4 +1,4 @@
-"""The health endpoints of a member that waits for a restore, so that no liveness probe ends a long one."""
+"""Health endpoints for a member that waits for a restore, so that a liveness probe does not kill it."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ from twistedetcd.util.logger import Logger
 from twistedetcd.util.waiters import run_to_end
 
 LISTEN_BACKLOG = 50
-CONNECTIONS_MAX = 50  # as once the member has opened
+CONNECTIONS_MAX = 50  # the limit that the metrics ports of an open member have too
 
 
 class WaitingProbes:

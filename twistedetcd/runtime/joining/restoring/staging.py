@@ -1,9 +1,9 @@
 """
 Builds the member that an automatic restore has decided on.
 
-1. A thread builds the store in ``member.restoring``.  A crash leaves that, and the next start discards it.
-2. The caller decides again, with a later listing.
-3. One rename makes it the member.  A marker says that the target has no record of it yet.
+1. A thread builds the store in ``member.restoring``.  After a crash, the next start discards that directory.
+2. The caller checks with a later listing of the target that this is still the right backup to restore.
+3. One rename makes that directory the member's data.  A marker says that the target has no record of it yet.
 4. `twistedetcd.runtime.joining.restoring.succession` writes that record before the member opens.
 """
 
@@ -47,7 +47,7 @@ from twistedetcd.util.logger import Logger
 
 
 class Order(NamedTuple):
-    """What to build: the chosen history of a situation, for a new cluster."""
+    """What to restore: the history that ``situation`` has chosen, and the members of the new cluster."""
 
     situation: Situation
     plans: Plans
@@ -55,7 +55,7 @@ class Order(NamedTuple):
 
     @property
     def key(self) -> object:
-        """Differs if a store that was built for another order would lack something."""
+        """A built store is reused while this value is unchanged.  An uploaded new revision changes it."""
         situation, (_, plan) = self.situation, self.plans.ways[0]
         return situation.ancestor_ids, situation.target.our_revision, plan.goal, self.membership
 
@@ -89,7 +89,7 @@ class StagedRestore:
         return work.run(lambda: self._try_each_snapshot(order, work))
 
     def commit(self, order: Order, staged: BuiltStore) -> None:
-        """Make a store this directory's member.  Blocks, briefly."""
+        """Turn the staged store into the member's data, with a new history and WAL.  Blocks briefly."""
         situation, membership, store = order.situation, order.membership, staged.store
         history = new_history(membership.cluster_id, Beginning.RESTORED, self._environment.randrange)
         history = history._replace(ancestor_ids=situation.ancestor_ids, first_revision=store.bumped_revision)
@@ -97,7 +97,7 @@ class StagedRestore:
         if (identity := read_identity(self._directory)) is not None:
             write_identity(self._staged, identity._replace(reserved_by="", initial_members=()))
         write_history(self._staged, history)
-        # Release 0.4.0 compares this with the end of the backup, so a clock that is behind must not count.
+        # Release 0.4.0 compares this time with the backup's end, so a slow clock must not make it earlier.
         time_ms = max(round(1000 * self._backups.wall_clock()), situation.chosen.end_ms)
         ancestors = (other for other in situation.target.histories if other.ids & {*history.ancestor_ids})
         counts = {name: count for ancestor in ancestors for name, count in ancestor.upload_counts.items()}
@@ -114,7 +114,7 @@ class StagedRestore:
         )
 
     def discard(self) -> None:
-        """Remove what is not committed.  Cancel any build first: this blocks until it changes no file."""
+        """Delete the staging directory.  Cancel any build first: this waits until it stops writing."""
         if self._work is not None:
             self._work.wait_for_local_work()
         self._directory.discard_automatic_restore()

@@ -1,8 +1,9 @@
 """
-Keeps a member from serving a history that an automatic restore has replaced, or is in doubt about.
+Keeps a member from serving a history that an automatic restore has replaced, or may have replaced.
 
-The restored member records its history and its ancestors in the target before it opens.  A member that still
-has data of an ancestor, because its volume was only late, finds that record, and asks ``restore_decision``.
+Before a restored member opens, it writes a record to the backup target that names the histories that it
+replaces.  Another member may still have data of such a history, because its volume was only mounted late.
+That member finds the record at its start, and asks ``restore_decision`` whether it may serve.
 """
 
 from contextlib import suppress
@@ -38,19 +39,19 @@ def mark_unrecorded(directory: DataDirectory, cluster_id: int, time_ms: int, cou
 
 
 class HistoryCheck:
-    """Decides, as often as it is asked, whether the data in a directory may be opened."""
+    """Checks in the backup target whether a restore has replaced the history in a data directory."""
 
     _log = Logger()
 
     def __init__(self, config: Config, environment: AutoEnvironment, directory: DataDirectory) -> None:
         self._config, self._environment, self._directory = config, environment, directory
         self._known = TargetFacts()
-        """What the target has last shown.  An outage does not end a wait."""
+        """The restore records that were last read.  They still apply during an outage of the target."""
         self._listings: dict[tuple[str, str], tuple[TargetFacts, float]] = {}
         """Each listing with the time at which it expires, by the local history's ID and the directory."""
 
     async def require_current(self) -> None:
-        """Raise `MustWait` unless the data may be opened, or is gone; `OSError` if disk I/O failed."""
+        """Raise `MustWait` if the directory has data that must not be served yet.  May raise `OSError`."""
         history, record = before = self._read_history()
         if self._environment.backups is None or not history.id:
             return
@@ -85,8 +86,8 @@ class HistoryCheck:
             identity = read_identity(directory)
             marker = read_checked_json(directory.files, directory.unrecorded_restore_path)
             if identity is not None and identity.owner is not None:
-                # A marker is left only if the operator has recovered this member,
-                # or started it without the target.
+                # The member has opened before, so ignore any marker.  A marker remains only if the operator
+                # has recovered this member, or has started it without the target.
                 return read_history(directory, identity.owner[1], identity), None
             if marker is not None:
                 history = read_history(directory, int(marker["cluster"], 16), identity)
@@ -127,7 +128,7 @@ class HistoryCheck:
 
     async def _explain(self, situation: Situation, history: History, reason: Reason) -> str:
         if not situation.target.error:
-            # The printed --bump-revision must also pass the histories that have other cluster IDs.
+            # List the whole target: the advised --bump-revision must exceed other cluster IDs' revisions too.
             whole = await self._list(history, "")
             # The local history stays as the decision has seen it, so that the text matches the reason.
             own = [other for other in situation.target.histories if history.id in other.ids]

@@ -19,17 +19,18 @@ from twistedetcd.util.timer import Timer
 STALLED_SECONDS_MAX = 60.0
 """Twice the time for which an S3 request waits for data, so that a retry can succeed."""
 HUNG_CALLS_MAX = 10
-"""Each keeps a thread.  A few are allowed, because a new mount can work while calls to the old one hang."""
+"""Each hung call blocks a thread.  Several are allowed, as a new mount can work while the old one hangs."""
 
 
 class WatchedTarget:
     """
-    A `Target` that shows another thread whether it makes progress.
+    A `Target` for a worker thread, which lets the reactor see whether a call hangs, and abandon the work.
 
     Attributes:
-        step_count: Increases when a call begins and when it returns, so it is odd while the target works.
-        is_abandoned: Makes `check` fail, and with it every call.
-        is_idle: Clear from each `check` until the next call, which is when the work may change local files.
+        step_count: Increases when a call begins and when it returns, so it is odd during a call.
+        is_abandoned: Makes `check` raise, and with it every later call to the target.
+        is_idle: Set while the worker cannot change local files: during a call to the target, and before and
+            after the work.  Each `check` clears it.
     """
 
     def __init__(self, environment: RestoreEnvironment) -> None:
@@ -39,8 +40,8 @@ class WatchedTarget:
         self.is_idle.set()
 
     def check(self, fraction: float = 0.0) -> None:
-        """Raise `StoppedError` if the work was abandoned.  It serves as a progress callback too."""
-        self.is_idle.clear()  # First, so that a thread that abandons the work either waits or is noticed.
+        """Raise `StoppedError` if the work was abandoned.  ``fraction`` lets this be a progress callback."""
+        self.is_idle.clear()  # Before the test, so that the reactor waits for us or we see its flag.
         if self.is_abandoned:
             raise StoppedError
 
@@ -91,11 +92,11 @@ class WatchedTarget:
 
 class TargetWork:
     """
-    One piece of work.
+    One job on a backup target, such as a listing or a download, which runs in a thread of its own.
 
     Attributes:
         watched: The target without retries.
-        target: What the work must use.
+        target: The target with retries and encryption, through which the job reads and writes backups.
     """
 
     def __init__(self, clock: IReactorTime, environment: RestoreEnvironment) -> None:
@@ -108,7 +109,7 @@ class TargetWork:
     def run[ResultT](
         self, work: Callable[[], ResultT], seconds_max: float = STALLED_SECONDS_MAX
     ) -> Deferred[ResultT]:
-        """Return a cancellable result.  It fails with `OSError` if one call takes ``seconds_max``."""
+        """Run ``work`` as a cancellable job.  Fails with `OSError` if a call hangs for ``seconds_max``."""
         hung_calls = self._environment.hung_calls
         hung_calls[:] = [is_in_call for is_in_call in hung_calls if is_in_call()]
         if len(hung_calls) >= HUNG_CALLS_MAX:
@@ -130,8 +131,8 @@ class TargetWork:
         """
         Block until work that has ended or was abandoned can change no more local files.
 
-        It stops at its next `WatchedTarget.check`.  A call to the target may hang, so this does not wait for
-        one, but the work stops when that call returns.
+        Abandoned work stops at its next `WatchedTarget.check`.  This method does not wait for a call to the
+        target, which may hang.  That is safe, because the work stops as soon as the call returns.
         """
         self.watched.is_idle.wait()
 
