@@ -1,4 +1,4 @@
-"""The warning that a seed is no member.  After a total loss, the other seeds would wait for it for ever."""
+"""Warns of a seed that is not a member.  After a total loss, the other seeds would wait for it forever."""
 
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -17,7 +17,7 @@ from twistedetcd.server.warning_list import MemberWarning, WarningKind
 ABSENCE_SECONDS_MIN = 600.0
 """Longer than it takes to replace a seed, or for all seeds to join a restored member."""
 CONFIRMATION_SECONDS_MAX = 30.0
-"""How long a confirmed member list counts.  This outlasts an election, which must not restart the count."""
+"""Absence timers restart if no read has confirmed the member list for this long.  An election takes less."""
 SUBJECT_PREFIX = "absent seed "
 
 
@@ -25,13 +25,14 @@ def find_absent_seeds(
     seeds: Mapping[str, tuple[str, ...]], members: Iterable[Member], advertised_urls: tuple[str, ...]
 ) -> list[str]:
     """
-    Return the names of the seeds of whose URLs no member has any.
+    Return the names of the seeds whose URLs belong to no member.
 
     Args:
         seeds: The peer URLs of each seed, by name.
         members: The voters and learners.
-        advertised_urls: This member's own.  They count even if the member list has others, because it would
-            start as that seed.  A single member that lists the address of its first start is an example.
+        advertised_urls: This member's advertised peer URLs.  They count even if the member list has other
+            URLs for this member, because after a total loss it would start as the seed at the advertised
+            URLs.  For example, a single member may still be listed at the address of its first start.
     """
     known_urls = (*advertised_urls, *(url for member in members for url in member.peer_urls))
     return [name for name, urls in seeds.items() if not have_common_url(urls, known_urls)]
@@ -77,7 +78,7 @@ class AbsentSeedCheck:
         self._absent_since = {name: self._absent_since.get(name, now) for name in self._find_absent()}
 
     def _on_read_failed(self, failure: Failure) -> None:
-        """Leave it to the next poll.  Other warnings report a missing leader, and a member that lags."""
+        """Ignore the error: the next poll reads again.  Other warnings report a lost leader, or lag."""
         failure.trap(EtcdError)
 
     def _describe(self, name: str) -> MemberWarning:

@@ -23,7 +23,7 @@ SUBJECT_PREFIX = "flags of "
 @dataclass(slots=True)
 class _Peer:
     connected_at: float | None = None
-    """Identifies the connection during which the peer was last asked."""
+    """The peer's connection time when it was last asked.  Another time means that it has reconnected."""
     retry_at: float = inf
     different_flags: tuple[str, ...] = ()
 

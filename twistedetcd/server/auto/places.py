@@ -1,9 +1,11 @@
 """
-Hands a place that ``member add`` has made to an empty member, also if the cluster has no quorum without it.
+Lets an empty member take a *place*: the ID of a voter that ``member add`` created, and that has never run.
 
-That a member has not published its name does not prove that it has never voted.  But a vote or an
-acknowledgment counts only where it arrives, so the place is unused if every other member says that none has.
-Each of them also binds the place to the new directory, so that no second directory gets it.
+This needs no quorum, because the cluster may have none until that voter starts.  It is safe only if no other
+data directory has voted under the ID, and an unpublished name does not prove that.  But a vote or an
+acknowledgment counts only at the member that receives it.  So the place is unused if every other member
+confirms that it has received no Raft message from that ID.  Each of those members also binds the ID to the
+new data directory, so that no second directory can take it.
 """
 
 from twistedetcd.server.auto.leader import LeaderContext
@@ -13,7 +15,7 @@ from twistedetcd.server.identity.directories import IDENTITY_PATTERN
 
 
 async def reserve_place(request: PlaceRequest, context: LeaderContext) -> ChangeResponse:
-    """Bind an unused place to the sender's directory on this member, or return why that is not possible."""
+    """Record on this member that an unused member ID belongs to the sender's directory, or say why not."""
     directories = context.records.directories
     notes = context.records.notes
     place = member_at(context.cluster.members, request.peer_urls)

@@ -1,7 +1,8 @@
 """
-Promotion of a learner that joined by itself.  It asks every second, and the leader decides.
+Promotes a learner that joined by itself.  The learner asks every second, and the leader decides.
 
-The request carries the identity from which the learner's ID was derived, so no other learner is promoted.
+The request carries the identity of the learner's data directory, from which the leader derives the member ID.
+A learner that an operator added has no such ID, and so is never promoted automatically.
 """
 
 from typing import NamedTuple
@@ -69,7 +70,12 @@ class PromotionHandler:
         return b""
 
     def _require_stable(self, learner_id: int, applied_index: int) -> None:
-        """Raise `MustWait` unless each recent request showed all that was committed at the one before it."""
+        """
+        Raise `MustWait` unless the learner has kept up for `STABLE_SECONDS_MIN`, and lags little now.
+
+        A learner keeps up if, at each request, it has applied all that was committed at its previous request.
+        A new term, a reconnection or a long pause between requests starts the period again.
+        """
         leader = self._leader
         now, status = leader.clock.seconds(), leader.node.raft.status()
         connection = status.hard_state.term, leader.peers.active_since(learner_id)
@@ -112,7 +118,7 @@ class PromotionRequester:
         return local is not None and local.is_learner and local_id == derive_member_id(self._identity)
 
     def when_promoted(self) -> Deferred[None]:
-        """Fire once this member, which must be ready, is not waiting for its promotion."""
+        """Fire once this ready member is promoted, or at once if it is no learner that joined by itself."""
         if not self._is_waiting:
             return succeed(None)
         return self._waiters.wait()

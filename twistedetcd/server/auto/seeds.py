@@ -38,15 +38,15 @@ class Seeds:
         return any(are_equivalent_urls(seed, peer_urls) for seed in self.peer_urls)
 
     def may_vote(self, peer_urls: Sequence[str], voters: Sequence[Member]) -> bool:
-        """Return whether a member may join these voters, without the non-seeds becoming a quorum."""
+        """Return whether a member may become a voter: it is a seed, or non-seeds would not be a quorum."""
         return self.is_seed(peer_urls) or self._count_non_seeds(voters) + 1 < quorum(len(voters) + 1)
 
     def may_be_replaced(self, member: Member, voters: Sequence[Member]) -> bool:
         """
         Return whether a member may be removed from these voters until its replacement is promoted.
 
-        Removing a seed can make the non-seeds a quorum.  It then waits for the other seeds to be voters, but
-        no longer: with as many non-seeds as seeds, it could otherwise never be replaced.
+        Removing a seed can make the non-seeds a quorum.  Such a removal waits until all seeds are voters, and
+        is then allowed.  Otherwise a cluster with as many non-seeds as seeds could never replace a seed.
         """
         if member.is_learner or not self.is_seed(member.peer_urls):
             return True
