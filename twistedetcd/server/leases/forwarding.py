@@ -32,8 +32,8 @@ RENEW_INDIVIDUALLY_TTL = -1
 """The TTL in a `RENEW_BATCH_RPC` response for a lease that would delay others, and so needs `RENEW_RPC`."""
 
 LEASES_PER_BATCH_MAX = 1000
-BATCH_RPCS_IN_FLIGHT_MAX = 4  # in flight
-SINGLE_RENEW_RPCS_MAX = 64  # in flight; an etcd leader needs a connection for each
+BATCH_RPCS_IN_FLIGHT_MAX = 4
+SINGLE_RENEW_RPCS_MAX = 64  # an etcd leader needs a connection for each RPC in flight
 
 
 class RenewalWaiter(Protocol):
@@ -64,7 +64,7 @@ class _PendingRenewals:
     The renewals of one lease. A request that is sent after they all arrived serves them all.
 
     Attributes:
-        last_deadline: Until when the lease keeps its place, even if all its renewals are abandoned.
+        last_deadline: Until when the lease stays in the queue, even if all its renewals are abandoned.
         renewals: The deadline of each renewal.
     """
 
@@ -89,7 +89,7 @@ class _RenewalRPCQueue:
     rpcs_in_flight_max: int
     rpcs_in_flight: int = 0
     is_backing_off: bool = False
-    """Whether an RPC has failed since the last sweep."""
+    """Set when an RPC fails.  The queue then sends nothing until the next ``expire_overdue_requests``."""
     renewals_by_lease: OrderedDict[int, _PendingRenewals] = field(default_factory=OrderedDict)
 
 
@@ -139,7 +139,8 @@ class RenewalForwarder:
         """
         Forget a renewal whose client has gone.
 
-        An existing lease keeps its place, or a client that retries impatiently would never reach the front.
+        A lease that exists keeps its position in the queue.  Otherwise a client that cancels and retries
+        quickly would go to the back each time, and its lease would never be renewed.
         """
         for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue):
             waiters = rpc_queue.renewals_by_lease.get(lease_id)
@@ -219,7 +220,7 @@ class RenewalForwarder:
             else:
                 for renewal in waiters.renewals:
                     renewal.renewed(ttl)
-        # Only now, so that the renewals which those responses release form one batch.
+        # Free the slot only now.  The callbacks above may queue further renewals, which then share one batch.
         rpc_queue.rpcs_in_flight -= 1
         self._send_queued_renewals()
 
