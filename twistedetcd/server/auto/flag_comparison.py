@@ -51,8 +51,8 @@ class FlagComparison:
     def poll(self) -> None:
         """Ask each peer that has not responded since it connected, unless a request to it is in flight."""
         context = self._context
-        members = [peer for peer in context.cluster.members if peer.id != context.peers.member_id]
-        self._peers = {peer.id: self._peers.get(peer.id) or _Peer() for peer in members}
+        members = [member for member in context.cluster.members if member.id != context.peers.member_id]
+        self._peers = {member.id: self._peers.get(member.id) or _Peer() for member in members}
         self._requests = {
             peer_id: request for peer_id, request in self._requests.items() if not request.called
         }

@@ -183,7 +183,7 @@ class Replacement:
             successor_id = client.find_predecessor(status)
             if await self._ask_leader(urls, status, Action.CHECK_REMOVAL, successor_id) != Outcome.REMOVABLE:
                 raise MustWait(f"its successor, member {successor_id:x}, has just been removed")
-        elif not any(local.member_id in witness.replaced_ids for witness in (local, *witnesses.values())):
+        elif not any(local.member_id in status.replaced_ids for status in (local, *witnesses.values())):
             if evidence.witnesses:
                 raise MemberRemovedError
             urls, fork = next(iter(witnesses.items()))
