@@ -7,5 +7,5 @@ them in one of the `targets` and applies `retention`.  `time_spans` records whic
 To restore, `catalog` finds the files, `coverage` tells which points they can give, `planning` chooses the
 snapshots for one point, and `replay` applies the entries.  `histories` groups timelines by their `records`.
 
-`encryption` is an optional layer around a target.
+`encryption` is an optional layer around a target.  ``docs/how-it-works.md`` explains the terms.
 """

@@ -1,5 +1,5 @@
 """
-Finds the timelines in a backup target, and reads their files verified.  All of this blocks.
+Finds the timelines in a backup target, and reads and verifies their files.  All of this blocks.
 
 Each segment names its predecessor, so the segments of a directory form a tree.  A `Timeline` is one path
 through it, and a replay never leaves that path or crosses a missing segment.  A side branch is either an
@@ -34,7 +34,7 @@ from twistedetcd.util.thread_refusal import ThreadRefusedError
 
 class Timeline:
     """
-    A listing of the backups of one linear history.
+    The listed files of one timeline: a path through the tree of segments in a directory.
 
     Args:
         target: The backup storage.
@@ -43,13 +43,13 @@ class Timeline:
         last_segment: The end of the path; by default the segment with the highest sequence number.
 
     Attributes:
-        cluster_id: From the directory's path, like ``member_id``; ``-`` if the source is below that level.
+        cluster_id: Taken from the directory's path, as is ``member_id``; ``-`` if the path is too short.
         snapshots: The verified snapshots of this path, oldest first.  Their files may have been lost.
         segments: The segments of this path, oldest first, beginning with those of format 1.
         last_index: The highest log index in any of them.
         record_names: The files with history records, oldest first.
         key_id: The key that encrypts its snapshots and segments; empty if they are plain.
-        is_copy: Whether `find_timelines` found its ID elsewhere, or its cluster nearer to the root.
+        is_copy: Whether `find_timelines` took it for a copy that an operator made inside the target.
     """
 
     def __init__(
@@ -84,14 +84,18 @@ class Timeline:
 
     @property
     def target_root(self) -> str | None:
-        """The directory that the writer had as its target; ``None`` if the source is below that."""
+        """
+        The part of the directory's path before CLUSTER/MEMBER/TIMELINE, which was the writer's target.
+
+        It is ``None`` if the path is shorter, because the reader was given a subdirectory of that target.
+        """
         parts = self.directory.split("/")[:-1]
         depth = 3  # CLUSTER/MEMBER/TIMELINE
         return "".join(f"{part}/" for part in parts[:-depth]) if len(parts) >= depth else None
 
     @property
     def missing_key(self) -> str:
-        """Says which key the reader lacks; empty if it can read the snapshots and segments."""
+        """A message that names the encryption key that the reader lacks; empty if no key is missing."""
         key_ids = key_ids_of(self._backup_target)
         if not self.key_id or self.key_id in key_ids:
             return ""
@@ -105,7 +109,7 @@ class Timeline:
 
     @property
     def unlinked_snapshots(self) -> list[SnapshotFile]:
-        """The snapshots of which any file exists, if no segment refers to one, as in an unfinished copy."""
+        """All snapshots in the directory if `snapshots` is empty, as in an unfinished copy; else none."""
         return [] if self.snapshots else parse_snapshot_names(self.file_names)
 
     @property
@@ -154,7 +158,7 @@ class Timeline:
         return is_in_last_chain and self.last_reachable_index(snapshot) == self.last_index
 
     def check_no_later_snapshot(self) -> None:
-        """Raise `BackupError` if a snapshot that no segment refers to shows that the chain ends too early."""
+        """Raise `BackupError` if a verified snapshot is past the last segment, and no segment names it."""
         # A snapshot of format 1 has an empty digest, and needs no link.
         linked = {"", *(file.snapshot_digest for file in self.all_segments)}
         for snapshot in reversed(parse_snapshot_names(self.file_names)):
@@ -182,10 +186,9 @@ class Timeline:
 
     def _check_no_lost_format_1_segment(self, chain: Sequence[SegmentFile], index: int) -> None:
         """
-        Raise `BackupError` if another file names a segment that reaches past ``index``, but is missing.
+        Raise `BackupError` if a segment of format 1 that has entries after ``index`` is missing.
 
-        In format 1, only the header of its successor names a segment, and only the pointer file names the
-        last.
+        The name of such a segment is in its successor's header, or for the last segment in the pointer file.
         """
         name = ""
         if following := next((file for file in chain if file.last_index > index), None):
@@ -198,7 +201,7 @@ class Timeline:
                 self.read_segment(file)
 
     def read_entries(self, after_index: int, last_index: int) -> Iterator[tuple[Entry, int]]:
-        """Yield the archived entries in a range of indexes, each with the time at which it was learned."""
+        """Yield the archived entries in a range, each with the time when the member learned of its commit."""
         for file in self.segments:
             # Segments may overlap, so only the part of the range that is still to be yielded counts.
             if max(after_index + 1, file.first_index) <= min(last_index, file.last_index):
@@ -247,7 +250,7 @@ class Timeline:
             raise BackupKeyError(self.missing_key)
         with self._naming_errors(name):
             chunks = self._backup_target.read(self.directory + name)
-            # The directory's name does not show the key if it was renamed, or is itself the source.
+            # ``key_id`` is empty if the directory was renamed, or was itself given as the target.
             if (first := next(chunks, b"")).startswith(AGE_MAGIC):
                 raise BackupKeyError(f"{self.directory}{name} is encrypted, but no key file was given")
             yield first
@@ -324,7 +327,7 @@ def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = Fal
     """
     Return the timelines below a directory, sorted by the time of their newest snapshot, oldest first.
 
-    Timelines without a verified snapshot come before all others.  One that has no segments, but only
+    Timelines without a verified snapshot come before all others.  A timeline that has no segments, but only
     `Timeline.unlinked_snapshots`, is left out unless ``is_unlinked_kept``.
     """
     names_by_directory = defaultdict(list)

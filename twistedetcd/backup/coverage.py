@@ -17,7 +17,7 @@ from twistedetcd.server.revisions.revision_times import SAMPLE_INTERVAL_SECONDS,
 UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 MILLISECOND = timedelta(milliseconds=1)
 _SAMPLE_VALIDITY_MS = round(3 * SAMPLE_INTERVAL_SECONDS * 1000)
-"""How long the state may be taken from one of the leader's samples.  It outlasts the next two."""
+"""How long a sample of the leader's revision stays valid.  That is long enough for two more samples."""
 
 Interval = tuple[int, int]
 """The first and last millisecond of a period."""
@@ -25,10 +25,12 @@ Interval = tuple[int, int]
 
 class DatedPeriod(NamedTuple):
     """
-    A period for which the state is known.  It includes the entries up to ``start_index``, and then:
+    A period for which the backup can give the cluster's state at any time.
 
-    - with a ``revision``, the entries that lead to it;
-    - otherwise those up to ``end_index`` that the member had learned at the time.
+    That state has the log entries up to ``start_index``, and some later ones:
+
+    - If the period has a ``revision``, which the leader sampled, the entries that lead to that revision.
+    - Otherwise, the entries up to ``end_index`` whose commit the member had learned of by that time.
     """
 
     start_ms: int
@@ -41,7 +43,7 @@ class DatedPeriod(NamedTuple):
 
 
 class RestorableRange(NamedTuple):
-    """Snapshots and the unbroken log between and after them.  ``times`` are in ascending order."""
+    """Snapshots with an unbroken log between and after them, and the ``times`` that they restore, sorted."""
 
     snapshots: Sequence[SnapshotFile]
     last_index: int
@@ -54,13 +56,7 @@ class RestorableRange(NamedTuple):
 
 
 class Coverage:
-    """
-    The restorable points of a timeline.
-
-    Args:
-        timeline: The timeline.
-        warn: Receives a description of each unusable file that this object had to leave out.
-    """
+    """The revisions and times that a timeline can restore.  ``warn`` receives each unusable file's error."""
 
     def __init__(self, timeline: Timeline, warn: Callable[[str], None]) -> None:
         self.timeline = timeline
@@ -101,14 +97,14 @@ class Coverage:
 
     @cached_property
     def periods(self) -> list[DatedPeriod]:
-        """The dated periods, in log order.  They overlap only where the clock was set back."""
+        """The periods whose state is known, in log order.  They overlap only if the clock was set back."""
         periods = list(self._format_1_periods())
         inferred: set[DatedPeriod] = set()  # the periods between spans, which the member did not observe
         for span in self._read_time_spans():
             previous = periods[-1] if periods else None
             if previous and span.start_ms < previous.end_ms:
-                # The clock was set back.  If it had jumped forward before, the jump looked like a long time
-                # between two spans.  So drop the inferred periods that reach the time that it shows now.
+                # The clock was set back.  An earlier jump forward would have looked like a long time between
+                # two spans.  So drop the inferred periods that end at or after the new span's start.
                 periods = [
                     period for period in periods if period.end_ms < span.start_ms or period not in inferred
                 ]
@@ -151,7 +147,7 @@ class Coverage:
 
     @cached_property
     def ranges(self) -> list[RestorableRange]:
-        """The restorable ranges, oldest first."""
+        """The stretches of the log that can be restored, oldest first.  Gaps in the archive separate them."""
         ranges, snapshots = [], self.timeline.present_snapshots
         while snapshots:
             last_index, revision = self.last_reachable_state(snapshots[0])
@@ -198,7 +194,7 @@ class Coverage:
             yield DatedPeriod(snapshot.time_ms, end_ms, snapshot.last_index, end_index, is_confirmed=False)
 
     def _read_time_spans(self) -> Iterator[TimeSpan]:
-        """Yield all spans in log order.  A segment is read only if its name does not describe them."""
+        """Yield all time spans in log order.  A segment is read only if its name does not give its spans."""
         for file in self.timeline.segments:
             if file.time_span_ms is not None:
                 yield TimeSpan.continuation(*file.time_span_ms, file.first_index - 1, file.last_index)
@@ -227,13 +223,15 @@ class Coverage:
         self, span: TimeSpan, index: int, start_ms: int, end_ms: int
     ) -> Iterator[DatedPeriod]:
         """
-        Yield a period for each of the leader's samples that identifies the state between two spans.
+        Yield the periods within a member's outage whose state is known from the leader's revision samples.
+
+        A sample is a revision, with the first and last time at which the leader saw it as the current one.
 
         Args:
-            span: The later span, which has the samples.
-            index: The last entry of the earlier span.
-            start_ms: The first millisecond between the spans.
-            end_ms: The last one.
+            span: The time span after the outage, which holds the samples.
+            index: The last log entry before the outage.
+            start_ms: The first millisecond of the outage.
+            end_ms: Its last millisecond.
         """
         # A sample below the revision that the member already had is from before its outage, and is ignored.
         known_revision = max(
@@ -259,7 +257,7 @@ class Coverage:
                 yield DatedPeriod(first_ms, last_ms, index, span.start_index, sample.revision)
 
     def _times_between(self, first_index: int, last_index: int) -> Iterator[Interval]:
-        """Yield the times whose states lie within a range of indexes."""
+        """Yield the intervals of time in which the member's last log index was within a range."""
         for period in self.periods:
             if not first_index <= period.end_index <= last_index:
                 continue

@@ -35,11 +35,11 @@ class BackupEnvironment:
 
     target: Target
     keys: BackupKeys | None = None
-    """The service adds their encryption to the target."""
+    """The encryption keys, if any.  The backup service wraps ``target`` in a layer that uses them."""
     run_in_thread: RunInThread
     """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
     call_in_child_process: Callable[[Callable[[], Any]], Any] = operator.call
-    """Blocks for the result of picklable, CPU-bound work.  By default, the calling thread does the work."""
+    """Calls a picklable, CPU-bound function, and waits for its result.  The default uses no child process."""
     files: IFiles = LOCAL_FILES
     """The file system of the data directory and the WAL."""
     wall_clock: Callable[[], float] = time.time

@@ -2,9 +2,9 @@
 Groups the timelines of a target by history.  All of this blocks.
 
 Cluster IDs, terms and indexes repeat after a restore or a new bootstrap, so each member records the ID of its
-history.  A cluster whose directories were all rolled back keeps that ID, so timelines that contradict each
-other still count as different.  Without a record, only a request that two timelines have at the same index
-shows that they share a history.
+history.  A cluster whose data directories were all rolled back keeps that ID.  Timelines that contradict each
+other are therefore different histories, even if they have the same ID.  A timeline without a record shares a
+history with another only if both have the same client request at the same log index.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,7 +30,7 @@ class BackupHistory(NamedTuple):
 
     Attributes:
         timelines: The most complete comes first, and those that cannot restore anything last.
-        records: Those of all its timelines; empty if earlier releases wrote them.
+        records: The history records of all these timelines; empty if a release without records wrote them.
     """
 
     timelines: Sequence[Coverage]
@@ -38,7 +38,7 @@ class BackupHistory(NamedTuple):
 
     @property
     def lineage_ids(self) -> tuple[str, ...]:
-        """The ``ancestor_ids`` of a history that is restored from this one."""
+        """This history's own IDs, then its ancestors'.  A restore of it takes these as ``ancestor_ids``."""
         records = sorted(self.records, key=lambda record: record.time_ms, reverse=True)
         # Its own IDs come before those of its ancestors, so that the limit drops the oldest.
         ids = [record.history_id for record in records] + [
@@ -58,7 +58,7 @@ class BackupHistory(NamedTuple):
 
     @property
     def upload_counts(self) -> dict[str, int]:
-        """How many segments each timeline has received.  Its branches and copies count as one."""
+        """The number of segments ever uploaded, by timeline ID.  A branch or copy counts as its original."""
         counts: dict[str, int] = {}
         for timeline in (coverage.timeline for coverage in self.timelines):
             name = timeline.id.partition(".")[0]  # A branch has the ID of its timeline, with a suffix.
@@ -104,7 +104,7 @@ def _completeness(coverage: Coverage) -> tuple[int, int, bool]:
 
 
 def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[str]:
-    """Return all IDs of a timeline's history, which has several if two leaders have named it."""
+    """Return all IDs of a timeline's history.  There are several if two leaders each drew an ID for it."""
     ids = {record.history_id for record in coverage.records}
     id_sets = [{record.history_id for record in coverage.records} for coverage in coverages]
     # A timeline that has recorded two IDs shows that they are equivalent.  Follow such links until none adds
@@ -115,7 +115,7 @@ def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[st
 
 
 class _Candidate:
-    """A timeline, and the IDs of its history."""
+    """A timeline that `group_by_history` compares with others, and all the IDs of its history."""
 
     def __init__(self, coverage: Coverage, ids: set[str]) -> None:
         self.coverage, self.timeline, self.ids = coverage, coverage.timeline, ids
@@ -125,7 +125,7 @@ class _Candidate:
         has_other_recorded_id = self.ids and any(linked.ids and linked.ids != self.ids for linked in group)
         if has_other_recorded_id:
             return False
-        # One contradiction keeps it out, but it needs evidence of a relation to only one timeline.
+        # This timeline must contradict none of the group, and must be shown to be related to at least one.
         is_related = False
         for other in group:
             shorter, longer = sorted((self, other), key=lambda candidate: candidate.timeline.last_index)
@@ -138,7 +138,11 @@ class _Candidate:
         return is_related
 
     def _is_continued_by(self, longer: _Candidate) -> bool | None:
-        """Return whether another timeline has this one's last request, or ``None`` if that is unknown."""
+        """
+        Return whether ``longer`` continues this timeline's log, or ``None`` if the archives do not show that.
+
+        It does if it has this timeline's last client request at the same log index.
+        """
         request, is_last = self._newest_request
         if request is None:
             return None
@@ -189,7 +193,11 @@ class _Candidate:
         return last.is_confirmed and is_later and last.end_index < longer.timeline.last_index
 
     def _had_passed_start_of(self, other: _Candidate) -> bool:
-        """Return whether this log had already been longer than the other was at its first confirmed time."""
+        """
+        Return whether this log was longer, at an earlier time, than ``other``'s first confirmed log.
+
+        A member's log never shrinks within one history, so that shows a rollback of its data directory.
+        """
         if not other.coverage.periods:
             return False
         first = other.coverage.periods[0]
@@ -205,9 +213,9 @@ class _Candidate:
     @cached_property
     def _newest_request(self) -> tuple[RequestFingerprint | None, bool]:
         """
-        The newest archived request, and whether it is certainly the timeline's last.
+        The newest archived client request, and whether it is certainly the timeline's last request.
 
-        It is not certain if entries after it are missing from the segments, as when only a snapshot has them.
+        That is not certain if later entries are missing from the segments, as when only a snapshot has them.
         The request is ``None`` if there is none, or if an unreadable segment ends the search.
         """
         unsearched_index, is_last = self.timeline.last_index, True

@@ -14,7 +14,7 @@ FIRST_RETRY_SECONDS = 1.0
 
 
 class RetryingJob:
-    """A coroutine function that runs once at a time, with exponential backoff after failures."""
+    """Runs a coroutine function on each `start`, never twice at once, and backs off after failures."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class RetryingJob:
             drop_traceback(failure)  # Its frames hold the work, such as an encoded segment.
 
     def cancel(self) -> None:
-        """Cancel the current run, and let `start` begin no other until ``next_attempt_time`` is reset."""
+        """Cancel the current run.  `start` then does nothing until ``next_attempt_time`` is reset."""
         self.next_attempt_time = inf
         if self.current_run is not None:
             self.current_run.cancel()

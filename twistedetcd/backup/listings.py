@@ -26,7 +26,7 @@ class ChainEnd(NamedTuple):
 
 
 class ChainStatus(Enum):
-    """Whether a listing has the files that lead to a `ChainEnd`."""
+    """Whether a listing has all the files that lead to a `ChainEnd`, and whether it has a history record."""
 
     INTACT = auto()
     BROKEN = auto()
@@ -43,7 +43,7 @@ class TargetListing(NamedTuple):
 
 
 def list_chain(target: Target, end: ChainEnd) -> ChainStatus:
-    """List only a member's own timeline."""
+    """List only a member's own timeline, and return whether the files that lead to ``end`` still exist."""
     return _chain_status(target, end, find_timelines(target, end.directory, is_unlinked_kept=True))
 
 

@@ -23,16 +23,17 @@ class PruneFacts(NamedTuple):
     What is known about one timeline.  Its *successors* are the timelines in use that back up its cluster.
 
     Attributes:
-        is_named: Whether the user has named it, and so has decided that its history can go.
+        is_named: Whether the user named it with ``--timeline``, and so has decided that its history can go.
         is_copy: Whether it is an operator's copy of another timeline.
         missing_key: Says which key is needed to read it; empty if it is readable.
         is_in_use: Whether a member has written to its directory recently.
-        may_be_rejected: Whether ``backup keep`` has preferred another history, or its record is damaged.
+        may_be_rejected: Whether ``backup keep`` preferred another history, or a damaged record may say so.
         highest_revision: Its highest revision.
         successor_revisions: The highest revision of each successor.
-        needed_points: Describes what no timeline in use can restore of it; empty after its retention window.
-        has_intact_survivor: Whether a snapshot of a successor was read back; if it is named, of any other
-            timeline.
+        needed_points: Describes the revisions and times that it can restore, but no timeline in use can.
+            Empty once its retention window has passed.
+        has_intact_survivor: Whether a successor has a snapshot that was read and found intact.  If
+            ``is_named``, any other timeline's snapshot counts.
     """
 
     is_named: bool = False

@@ -25,10 +25,9 @@ class QueuedSegment(NamedTuple):
 
 class EntryRecorder:
     """
-    Records the entries of a member that has not been started yet.
+    Buffers a member's committed entries, and cuts them into segments.  Create it before the member starts.
 
     Args:
-        member: The member.
         wall_clock: Returns Unix time in seconds.
         lease_ttl_min_seconds: See `Segment`.
         recovered: The last applied entries of the previous run, which may not have been archived.
@@ -38,8 +37,8 @@ class EntryRecorder:
         queued_segments: Complete segments, oldest first.  The caller removes each one after uploading it.
         start_index: Recording began after this index.
         last_dropped_index: The highest index that was dropped, or skipped by a snapshot from the leader.
-        last_drop_time: The monotonic time at which the entries of the last drop may have been committed.
-        unconfirmed_since: Stands in for the time of the last confirmation until this run has had one.
+        last_drop_time: The earliest monotonic time at which the last dropped entries may have been committed.
+        unconfirmed_since: The monotonic time from which lag counts until a quorum first confirms a read.
         on_full: Called when a segment has reached `SEGMENT_BYTES`.
     """
 
@@ -78,10 +77,10 @@ class EntryRecorder:
 
     def _earliest_commit_time(self, now: ClockReading) -> float:
         """
-        Return the monotonic time since which entries that arrive now may have been committed.
+        Return the earliest monotonic time at which the entries that arrive now may have been committed.
 
-        An up-to-date member learns of a commit promptly.  Any other may be catching up on everything since
-        its last confirmation.
+        An up-to-date member learns of a commit promptly.  Any other member may be catching up on everything
+        since a quorum last confirmed one of its reads.
         """
         confirmed_at = self.time_spans.confirmed_at
         if confirmed_at is None:

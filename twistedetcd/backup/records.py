@@ -1,4 +1,4 @@
-"""The records in a backup target that say where each history began, and whose it is.  All of this blocks."""
+"""The JSON records that say where each history began, and in which cluster.  All of this blocks."""
 
 import json
 import re
@@ -16,11 +16,13 @@ RESTORES_DIRECTORY = "restores/"
 """Has the record of each automatic restore, written before the restored cluster serves."""
 KEEP_PREFIX = "kept-"
 """
-``backup keep`` writes the record of a restore that has replaced the other histories.  Its ID is this prefix
-and the kept timeline.  With the kept history's own ID, release 0.5.0 would take the others for its ancestors.
+``backup keep`` records its choice as if a restore had replaced the rejected histories.
+
+The record's history ID is this prefix and the ID of the kept timeline.  If it were the kept history's ID,
+release 0.5.0 would take the rejected histories for ancestors of the kept history.
 """
 _PRUNED_PREFIX = "pruned-"
-"""``backup prune`` writes a record of no cluster, whose ID is this prefix and the revision to preserve."""
+"""``backup prune`` saves the highest deleted revision in a record whose ID is this prefix and that number."""
 _OPTIONAL_FIELDS = ("upload_counts", "encrypted_window_seconds")
 
 
@@ -37,8 +39,8 @@ class HistoryRecord(NamedTuple):
         time_ms: When this was recorded.
         window_seconds: The member's ``--backup-interval`` times its ``--backup-keep``; 0 if unknown.
         upload_counts: For an automatic restore, each timeline of its ancestors with its number of segments.
-        encrypted_window_seconds: Replaces ``window_seconds`` in an encrypted timeline.  Earlier releases
-            cannot read such a timeline, and their retention spares one whose window is unknown.
+        encrypted_window_seconds: Used in an encrypted timeline, where ``window_seconds`` is 0.  Earlier
+            releases cannot read such a timeline, and the 0 keeps their retention from deleting it.
     """
 
     history_id: str
@@ -86,7 +88,8 @@ def replace_keep_record(target: Target, record: HistoryRecord) -> None:
     """
     Remove a cluster's records of ``backup keep``, and write a new one.
 
-    In this order, an interruption leaves no choice rather than two, and no clock has to tell which is later.
+    Removing comes first, so that an interruption leaves no record rather than two.  With two records, only
+    the clocks could tell which choice is the later one.
 
     Raises:
         BackupError: An earlier record cannot be removed, or the new one cannot be written.
@@ -111,9 +114,7 @@ def replace_keep_record(target: Target, record: HistoryRecord) -> None:
 
 
 def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:
-    """
-    Return the paths of the ``backup keep`` records that have ``owner``'s token and seeds, or are damaged.
-    """
+    """Return the paths of the ``backup keep`` records of ``owner``'s cluster, and of all damaged ones."""
 
     def may_be_ours(path: str) -> bool:
         try:

@@ -1,4 +1,4 @@
-"""Asks ``restore_decision``, while the cluster is healthy, what its total loss would do."""
+"""Warns, while the cluster is healthy, if it would not restore itself after losing all its disks."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -29,10 +29,14 @@ from twistedetcd.util.tracebacks import drop_traceback
 
 REHEARSAL_INTERVAL_SECONDS = 600.0
 RETRY_SECONDS = 20.0
-"""A listing beside an upload or a deletion can mislead, so a finding counts once a second one confirms it."""
+"""The delay of the run that confirms a finding.  One listing can mislead if files change while it runs."""
 
 _HISTORY_SUBJECTS = frozenset(("replaced", "revisions", "rehearsal"))
-"""These findings confirm each other, because a replaced history becomes a rival as its member uploads."""
+"""
+The findings about histories.  Any of them in one run confirms any of them in the next run.
+
+One problem can change its subject between runs: a replaced history becomes a rival as its member uploads.
+"""
 
 _PREFIX = "The cluster would not restore itself after a total loss"
 _ADD_KEY = "Restart this member with that key in --backup-key-file"
@@ -57,7 +61,7 @@ _UNSHARED_TARGET = (
 
 
 def rehearse(config: Config, target: TargetFacts, local: History, revision: int) -> Iterator[tuple[str, str]]:
-    """Yield the subject and text of each warning for a member that serves a history at a revision."""
+    """Yield each obstacle to a restore, or sign that the ``local`` history is stale, as subject and text."""
     # First ask whether this member could restart on its own data.  If not, that is the only warning.
     restart = Situation(target=target, local=local)
     others = [history for history in target.histories if history.is_ours and local.id not in history.ids]
@@ -194,7 +198,7 @@ class Rehearsal:
         return not facts.error
 
     def _assume_first_snapshot(self, facts: TargetFacts, local: History) -> TargetFacts:
-        """Return the facts as they will be after the first snapshot, whose absence is no finding yet."""
+        """Return the facts as if the local history had its first snapshot, so that no warning comes early."""
         young = [
             history for history in facts.histories if local.id in history.ids and not history.has_had_snapshot
         ]
@@ -217,7 +221,7 @@ class Rehearsal:
             self._found_subjects |= _HISTORY_SUBJECTS
 
     def warnings(self) -> Iterator[MemberWarning]:
-        """Yield the warnings of the last run, and the one that needs no listing."""
+        """Yield the last run's warnings, and warn if a single member that restores itself now has peers."""
         yield from self._warnings
         is_single = self._config.restore_if_empty and self._config.initial_cluster_state != "auto"
         if is_single and len(self._member.cluster.members) > 1:
@@ -234,7 +238,7 @@ class Rehearsal:
         return listing
 
     def _connected_voters(self) -> list[Member]:
-        """Return the other voters that run.  A learner may be too far behind to upload anything."""
+        """Return the other voters that are connected.  A learner may be too far behind to upload anything."""
         member = self._member
         others = (
             peer for peer in member.cluster.members if peer.id != member.identity.id and not peer.is_learner

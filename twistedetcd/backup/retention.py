@@ -23,7 +23,11 @@ from twistedetcd.backup.names import (
 from twistedetcd.backup.targets import PARTIAL_SUFFIX
 
 EXTRA_SNAPSHOTS_MAX = 2
-"""With the scheduled ones and one upload, a timeline has at most ``--backup-keep`` plus four snapshots."""
+"""
+The most snapshots to keep between the scheduled ones.
+
+A timeline also has ``--backup-keep`` plus one scheduled snapshots, and one more during an upload.
+"""
 _INTERVAL_JITTER = 0.05  # Snapshots are dated when they are ready, which is not exactly on schedule.
 
 
@@ -94,7 +98,7 @@ def expired_timelines(
     history: BackupHistory, own: Coverage, is_removed: Callable[[str], bool], now_ms: int
 ) -> Iterator[Timeline]:
     """
-    Yield the timelines of a member's history that have no writer any more, and are older than the window.
+    Yield the timelines of a member's history that have no writer, and are older than the retention window.
 
     Args:
         history: The backups of the history.
@@ -130,7 +134,8 @@ def timeline_file_names(timeline: Timeline) -> Iterator[str]:
     """
     Yield the files that a member wrote to a timeline, in the order in which to delete them.
 
-    Snapshots come first, so that no shortened backup is left, and records last, so that retention can resume.
+    The deletion may be interrupted.  Snapshots go first, so that the rest cannot restore an outdated state.
+    History records go last, because retention needs them to recognize the timeline and finish the deletion.
     """
     names = timeline.file_names
     yield from filter(names.__contains__, snapshot_file_names(parse_snapshot_names(names)))
@@ -143,16 +148,16 @@ def timeline_file_names(timeline: Timeline) -> Iterator[str]:
 
 
 def upload_check_names(timeline: Timeline) -> list[str]:
-    """Return the files that checks of the store have left in a timeline."""
+    """Return the test files that an S3 target has uploaded to a timeline, and has failed to delete."""
     return sorted(name for name in timeline.file_names if name.startswith(UPLOAD_CHECK_PREFIX))
 
 
 def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
     """
-    Return the snapshots that were not verified, or that no branch of the chain refers to.
+    Return the leftovers of interrupted uploads: snapshots without a checksum file, or that no segment names.
 
-    A good snapshot looks the same if its checksum file or its link was lost.  So while the timeline has no
-    usable snapshot, one of them is spared.
+    A good snapshot looks the same if its checksum file or that segment was lost.  So while the timeline has
+    no usable snapshot, one such snapshot is left out of the result.
     """
     names = timeline.file_names
     # A snapshot of format 1 has an empty digest, and needs no link.

@@ -1,4 +1,4 @@
-"""A backup target in an S3 bucket.  It believes only what the store has clearly said."""
+"""A backup target in an S3 bucket.  An unclear response is an error, and never counts as a missing file."""
 
 import errno
 import secrets
@@ -162,7 +162,7 @@ class S3Target:
 
 
 def _explain(error: BaseException) -> str:
-    """Return what to append to the name of an error, if that says too little.  No URL is quoted."""
+    """Return details to append to the name of an endpoint or TLS error, or ``""``.  They quote no URL."""
     from botocore.exceptions import SSLError
 
     if isinstance(error, ValueError) and str(error).startswith("Invalid endpoint"):

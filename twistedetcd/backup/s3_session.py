@@ -1,8 +1,8 @@
 """
 A boto3 client that can take new credentials.  boto3 is imported late, because it is optional and slow.
 
-boto3 reads a key only once for each session.  But a session and its client take several megabytes, which only
-a full garbage collection frees, so a target that refuses every request must not cost a new one each time.
+boto3 reads an access key only once for each session.  But a session and its client take several megabytes,
+which only a full garbage collection frees.  Creating a session after each refused request would pile them up.
 """
 
 import os
@@ -12,12 +12,7 @@ from typing import Any
 
 
 class S3Session:
-    """
-    A client, and the settings that it was created from.
-
-    Attributes:
-        credentials: What it signs requests with.
-    """
+    """A boto3 client, the ``credentials`` that sign its requests, and the AWS settings at its creation."""
 
     def __init__(self) -> None:
         from botocore.session import Session
@@ -100,7 +95,7 @@ class ReloadableCredentials:
         return credentials
 
     def _get_current_key(self) -> Any:
-        """Return the key for one request.  A search that finds nothing is repeated for the next."""
+        """Return the access key for one request.  If boto3 finds none, the next request searches again."""
         from botocore.credentials import create_credential_resolver
         from botocore.exceptions import NoCredentialsError
 

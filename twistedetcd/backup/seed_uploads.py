@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 SILENT_SECONDS = 120.0
-"""Even an idle seed uploads six times in this period, so a restart or a slow upload does not exceed it."""
+"""A seed is reported after this long without an upload.  Even an idle seed uploads six times meanwhile."""
 
 
 class SeedUploads(NamedTuple):
@@ -21,7 +21,7 @@ class SeedUploads(NamedTuple):
 def track_uploads(
     previous: Mapping[str, SeedUploads], counts: Mapping[str, int], now: float
 ) -> dict[str, SeedUploads]:
-    """Add a listing's counts for the connected seeds.  Unlike file times, they need no agreeing clocks."""
+    """Return each seed's segment count, and since when it is unchanged.  No other member's clock is used."""
     unchanged = {
         name: uploads for name, uploads in previous.items() if uploads.segment_count == counts.get(name)
     }

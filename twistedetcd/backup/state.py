@@ -8,7 +8,7 @@ from twistedetcd.backup.names import KEY_ID_PATTERN, SegmentFile, parse_segment_
 
 _match_format_1 = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
 _match_timeline_id = re.compile(f"[0-9a-f]{{16}}(-{KEY_ID_PATTERN})?").fullmatch
-"""Earlier releases reject an ID with a key, so after a rollback they leave that timeline alone."""
+"""Earlier releases reject an ID that names a key, so a downgraded member leaves that timeline alone."""
 
 
 class TimelineState(NamedTuple):
@@ -20,7 +20,7 @@ class TimelineState(NamedTuple):
         archived_index: The last index in a segment.
         reserved_index: The highest index in any file whose upload has begun.
         last_segment: The end of the chain; ``None`` before the first segment of format 2.
-        unconfirmed_segments: Successors of that segment whose uploads have begun, and may yet complete.
+        unconfirmed_segments: Successors of ``last_segment`` whose uploads have begun, and may yet complete.
         history_id: The history that the timeline belongs to; empty if that is unknown.
     """
 

@@ -1,5 +1,5 @@
 """
-Whether a history has continued after another one began with its data, as beside a drill.
+Decides whether a history kept running after another was restored from it, as happens in a test restore.
 
 Suppose that history B was restored from A.  B replaces A only if A has really ended, and was not just cut
 off.  To find that out, an automatic restore records how many files each of A's members had uploaded.  So does
@@ -16,13 +16,13 @@ from enum import Enum, auto
 from twistedetcd.backup.records import HistoryRecord
 
 LATE_UPLOADS_MAX = 1
-"""One late file may have been in flight when its member died.  A second proves that the member is alive."""
+"""One file after a restore may have been in flight when its member died.  Two prove that the member runs."""
 OVERLAP_MS_MIN, OVERLAP_MS_MAX = 1000, 60_000
-"""Without counts, two members' clocks are compared, whose difference can explain an overlap in this range."""
+"""If a history's backup ends this long after its successor began, the reason may be a skew of the clocks."""
 
 
 class Continuation(Enum):
-    """The answers of `has_continued`."""
+    """Whether a history kept running after its successor began; see `has_continued`."""
 
     NO = auto()
     UNCLEAR = auto()
@@ -34,7 +34,7 @@ def has_continued(end_ms: int, upload_counts: Mapping[str, int], successor: Hist
     Return whether a history has continued after a successor began.
 
     Args:
-        end_ms: The end of its backup.
+        end_ms: The end of the older history's backup.
         upload_counts: The number of segments that each of its timelines has received.
         successor: The record of the automatic restore, or else the successor's first record.
     """

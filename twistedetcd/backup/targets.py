@@ -54,16 +54,16 @@ class Target(Protocol):
 
 @runtime_checkable
 class EncryptingLayer(Protocol):
-    """What the layer in ``encryption`` adds to a `Target`.  It must be the outermost one."""
+    """What a `Target` that encrypts also provides.  It must be outermost, as a wrapper would hide these."""
 
     key_ids: Sequence[str]
 
     def write_verified(self, name: str, content: IO[bytes], digest: bytes) -> bool:
-        """See the function of this name."""
+        """Encrypt and write a file; return whether its content had ``digest`` and was stored intact."""
 
 
 class SizedStream(BufferedReader):
-    """The only content of a write that cannot seek.  It has at most ``size_bytes``."""
+    """Content for `Target.write` that cannot seek, and so states its maximum size.  All other content can."""
 
     def __init__(self, raw: RawIOBase, size_bytes: int) -> None:
         super().__init__(raw)
@@ -71,7 +71,7 @@ class SizedStream(BufferedReader):
 
 
 def remaining_bytes(content: IO[bytes]) -> int:
-    """Return the size of the content of a write, without reading it."""
+    """Return how many bytes `Target.write` will get from ``content`` at most, without reading them."""
     if isinstance(content, SizedStream):
         return content.size_bytes
     start = content.tell()
@@ -90,7 +90,7 @@ def load_keys(path: str, flag: str = "--backup-key-file") -> BackupKeys | None:
 
 
 def key_ids_of(target: Target) -> Sequence[str]:
-    """Return the keys of a target that encrypts.  It writes with the first."""
+    """Return the IDs of a target's encryption keys, of which the first encrypts; empty for a plain target."""
     return target.key_ids if isinstance(target, EncryptingLayer) else ()
 
 
@@ -177,7 +177,7 @@ class DirectoryTarget:
             absence of ``root`` tells a volume that is not mounted from a target without backups.
 
     Attributes:
-        member_directories: Where a running member writes.  Space is left free on their file systems.
+        member_directories: The member's data and WAL directories.  A write leaves space free on their disks.
     """
 
     def __init__(self, root: Path, must_exist: bool = False) -> None:
@@ -221,9 +221,7 @@ class DirectoryTarget:
             raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory)) from None
 
     def _require_free_space(self, directory: str, content: IO[bytes]) -> None:
-        """
-        Raise ``MemberError`` unless the content fits, and leaves space for the WAL on a shared file system.
-        """
+        """Raise ``MemberError`` unless the content fits, with space left for a WAL on the same disk."""
         size = remaining_bytes(content)
         member_devices = set()
         for member_directory in self.member_directories:

@@ -1,12 +1,12 @@
 """
-Records the periods in which a member's clock can date the log.
+Records the periods in which a member's clock tells when each log entry was committed.
 
-Entries carry no time.  A member notes when it learns of each commit, but that says nothing about a member
-that was down, cut off or lagging.  So it keeps making linearizable reads:
+Entries carry no time.  A member notes when it learns of each commit, but that can be much later if the member
+was down, cut off or lagging.  So it keeps making linearizable reads:
 
-1. When such a read completes, the member has every entry that was committed before the read was sent.
-2. At any time T within `STALENESS_MS_MAX` of that sending, the entries learned so far therefore give a
-   state that the cluster had at most that long before T, and they include no write made after T.
+1. When a read that was sent at time S completes, the member has every entry that was committed before S.
+2. Take any later time T up to `STALENESS_MS_MAX` after S.  The entries that the member has by T give a state
+   that is at most that much older than T, and they include no write made after T.
 3. Consecutive reads extend these periods into a `TimeSpan`.  Outside the spans, times are unknown.
 """
 
@@ -41,9 +41,10 @@ class TimeSpan(NamedTuple):
         end_ms: Its end.
         start_index: The last entry that the member had at the start.
         end_index: The last entry that it had at the end.
-        change_index: No later entry up to ``start_index`` changes the state.
-        non_key_change_index: No later entry up to ``start_index`` changes anything but keys.
-        leader_samples: What the leader knew about the time before the span.
+        change_index: The entries after this one, up to ``start_index``, do not change the state.  If the
+            previous span reaches this index, the state stayed the same between the two spans.
+        non_key_change_index: Like ``change_index``, but only for changes other than to keys, as to leases.
+        leader_samples: The revisions that the leader saw before the span began, with their times.
     """
 
     start_ms: int
@@ -56,12 +57,12 @@ class TimeSpan(NamedTuple):
 
     @classmethod
     def continuation(cls, start_ms: int, end_ms: int, start_index: int, end_index: int) -> TimeSpan:
-        """Return a span that says nothing about the time before it."""
+        """Return a span that says nothing about the time before it, as the rest of a split span does."""
         return cls(start_ms, end_ms, start_index, end_index, start_index, start_index)
 
 
 class ClockReading(NamedTuple):
-    """One moment on both clocks.  The wall clock can be set, and the other stops during a suspension."""
+    """One moment on two clocks.  The wall clock can be set, and the monotonic one stops in a suspension."""
 
     wall_ms: int
     monotonic_seconds: float
@@ -94,7 +95,7 @@ class TimeSpanTracker:
         self.confirmed_at: ClockReading | None = None
         self._closed_spans: deque[TimeSpan] = deque(maxlen=BUFFERED_SPANS_MAX)
         self._open_span: TimeSpan | None = None
-        """Its end is in `_span_end_ms` and `_span_end_index`, which change with every batch of entries."""
+        """The growing span.  Its end changes often, so `_span_end_ms` and `_span_end_index` hold the end."""
         self._span_end_ms = 0
         self._span_end_index = self._last_index = start_index
         self._change_index = self._non_key_change_index = start_index
@@ -105,7 +106,7 @@ class TimeSpanTracker:
         return ClockReading(ceil(self._wall_clock() * 1000), self._monotonic_clock())
 
     def is_up_to_date(self, now: ClockReading) -> bool:
-        """Return whether the open span may be extended to ``now``."""
+        """Return whether a read was confirmed recently enough for the open span to extend to ``now``."""
         return (
             self._open_span is not None
             and self.confirmed_at is not None
@@ -131,7 +132,7 @@ class TimeSpanTracker:
             self._change_index = self._non_key_change_index = self._last_index
             self._extend_span(now)
             return
-        # Their times are unknown, so the next span must say which of them were the last to change anything.
+        # These entries have no reliable times, so the next span must name the last that changed the state.
         self._close_span()
         # Search from the end.  The last change to anything but keys settles both indexes.
         for entry in reversed(entries):
@@ -201,7 +202,7 @@ def changes_restored_state(entry: Entry) -> bool:
 
 
 def state_change_kind(entry: Entry) -> str:
-    """Return the kind of an entry's change, or an empty string if the state before it stays valid."""
+    """Return the kind of request with which an entry changes the state; empty if it changes nothing."""
     if entry.type:
         return "membership"  # It may stem from --force-new-cluster, which discards the others' later writes.
     if not entry.data:

@@ -55,7 +55,7 @@ class BackupKeys:
         return EncryptedTarget(target, self.ids, self._encrypt, self._decrypt)
 
     def check_file(self) -> str:
-        """Return why the next start would lack the key that encrypts now, or nothing.  This blocks."""
+        """Reread the key file; return why a restart would lack the encrypting key, or ``""``.  Blocks."""
         try:
             if self.path and self.ids[0] not in read_keys(self.path, "--backup-key-file").ids:
                 return f"{self.path} no longer has the key {self.ids[0]}"

@@ -52,7 +52,7 @@ def stream_through(copy: CopyFunction, source: Iterable[bytes]) -> Generator[byt
 
 
 class _CopyThread:
-    """Responds to each chunk of input with one of output, so that the queues stay short."""
+    """Runs a copy function in a thread.  Each input chunk gives one output chunk, so queues stay short."""
 
     def __init__(self, copy: CopyFunction) -> None:
         self._copy, self._written = copy, BytesIO()
@@ -63,9 +63,7 @@ class _CopyThread:
         self._thread = Thread(target=self._run, name="backup-encryption", daemon=True)
 
     def exchange(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        """
-        Feed the chunks to the thread, and yield its output.  The thread also ends if the caller stops early.
-        """
+        """Feed the chunks to the thread, and yield its output.  The thread ends if the caller stops early."""
         start_thread(self._thread)
         try:
             for _ in range(2):  # The thread has work while the caller handles a chunk.
@@ -105,9 +103,7 @@ class _CopyThread:
             raise EOFError("the stream was abandoned")
 
     def _send_output(self) -> None:
-        """
-        Pass on what was written since the last call.  The buffer is reused, so its old end is cut off first.
-        """
+        """Pass on the output since the last call.  The buffer is reused, so its old end is cut off first."""
         self._written.truncate()
         with self._written.getbuffer() as content:
             self._outputs.put(bytes(content))

@@ -17,7 +17,7 @@ ENCRYPTED_SUFFIXES = (".db", ".log")
 
 
 class DecryptionError(Exception):
-    """A file is damaged, or if ``is_in_header``, perhaps encrypted with another key."""
+    """Decryption failed.  The file is damaged, or if ``is_in_header``, it may need another key."""
 
     def __init__(self, reason: str, is_in_header: bool) -> None:
         super().__init__(reason)
