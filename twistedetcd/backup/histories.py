@@ -88,8 +88,8 @@ def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
             group.append(candidate)
     return [
         BackupHistory(
-            [linked.coverage for linked in group],
-            [record for linked in group for record in linked.coverage.records],
+            [candidate.coverage for candidate in group],
+            [record for candidate in group for record in candidate.coverage.records],
         )
         for group in groups
     ]
@@ -106,7 +106,7 @@ def _completeness(coverage: Coverage) -> tuple[int, int, bool]:
 def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[str]:
     """Return all IDs of a timeline's history.  There are several if two leaders each drew an ID for it."""
     ids = {record.history_id for record in coverage.records}
-    id_sets = [{record.history_id for record in coverage.records} for coverage in coverages]
+    id_sets = [{record.history_id for record in other.records} for other in coverages]
     # A timeline that has recorded two IDs shows that they are equivalent.  Follow such links until none adds
     # an ID.
     while linked := [id_set for id_set in id_sets if id_set & ids and not id_set <= ids]:
@@ -122,7 +122,7 @@ class _Candidate:
 
     def belongs_to(self, group: Sequence[_Candidate]) -> bool:
         """Return whether this timeline is of the same history as a group of more complete ones."""
-        has_other_recorded_id = self.ids and any(linked.ids and linked.ids != self.ids for linked in group)
+        has_other_recorded_id = self.ids and any(other.ids and other.ids != self.ids for other in group)
         if has_other_recorded_id:
             return False
         # This timeline must contradict none of the group, and must be shown to be related to at least one.
