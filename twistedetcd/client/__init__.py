@@ -1,9 +1,9 @@
 """
 An etcd client for Twisted applications, and its gRPC transport.
 
-- ``client``: the high-level API over any `IChannel`: keys (``creation``), transactions (``txn``, ``stm``),
-  watches (``watch``, ``mirror``), leases, locks (``ownership``, ``lock_callbacks``) and elections
-  (``queue``), and key namespaces (``prefixed``).
+- ``client``: the high-level API over any `IChannel`: transactions (``txn``, ``stm``), mirrors, locks
+  (``ownership``, ``lock_callbacks``), elections (``queue``) and key namespaces (``prefixed``).
+- ``core``: its methods for keys, watches and leases, on which those features and the recipes are built.
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
 - ``inspection``: its methods for key history, reverting, space usage and client load.

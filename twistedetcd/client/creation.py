@@ -1,12 +1,13 @@
-"""The creation of an expiring key, whose lease shows which of several competing calls has created it."""
+"""The creation of a key.  If it expires, its lease shows which of several competing calls has created it."""
 
 from contextlib import suppress
 
 from twisted.internet.defer import CancelledError, Deferred
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.lease import LEASE_GRANT_RPC_PATH, discard_lease
 from twistedetcd.client.retry import is_transient_error
+from twistedetcd.client.txn import Key, put
 from twistedetcd.errors import EtcdError, UnsentError
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
@@ -40,15 +41,20 @@ class Revocations:
                 await ended.wait()
 
 
+def create_key(client: CoreClient, key: bytes, value: bytes, lease_id: int) -> Deferred[bool]:
+    """Put an absent key, and return whether this call has created the key."""
+    creating = client.txn([Key(key).version == 0], [put(key, value, lease_id)])
+    return creating.addCallback(lambda response: response.succeeded)
+
+
 async def create_expiring_key(
-    client: twistedetcd.EtcdClient, key: bytes, value: bytes, grant: LeaseGrantRequest
+    client: CoreClient, revocations: Revocations, key: bytes, value: bytes, grant: LeaseGrantRequest
 ) -> bool:
     """
     Put an absent key with a new lease, and return whether this call has created the key.
 
     Any other outcome revokes the lease.  That also rejects or undoes a write that is still in flight.
     """
-    revocations = client._creation_revocations
     # Otherwise a repeated call would lose to the write of a cancelled call, which is then undone.
     await revocations.wait(key)
     if (await client.range(key, count_only=True)).count:  # Most losers therefore write nothing.
@@ -67,11 +73,9 @@ async def create_expiring_key(
     return is_created
 
 
-async def _create_or_find_out(
-    client: twistedetcd.EtcdClient, key: bytes, value: bytes, lease_id: int
-) -> bool:
+async def _create_or_find_out(client: CoreClient, key: bytes, value: bytes, lease_id: int) -> bool:
     try:
-        return await client.create(key, value, lease_id)
+        return await create_key(client, key, value, lease_id)
     except EtcdError as error:
         # The write is not sent again: if the key was deleted meanwhile, this call would create it twice.
         if is_transient_error(error) and not isinstance(error, UnsentError):

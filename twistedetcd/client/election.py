@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     Holder,
@@ -61,9 +61,7 @@ class Election:
         ttl_seconds: The lease TTL, which is the failover time after a leader dies.
     """
 
-    def __init__(
-        self, client: twistedetcd.EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS
-    ) -> None:
+    def __init__(self, client: CoreClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> None:
         self._client = client
         self._election_name = name
         self._lease_ttl_seconds = ttl_seconds

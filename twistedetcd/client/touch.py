@@ -1,11 +1,11 @@
 """The renewal of an expiring key, whose lease no client keeps alive."""
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.lease import LEASE_KEEPALIVE_RPC_PATH
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest
 
 
-async def renew_lease_of_key(client: twistedetcd.EtcdClient, key: bytes) -> bool:
+async def renew_lease_of_key(client: CoreClient, key: bytes) -> bool:
     """Renew the lease that a key has, and return whether it had one that was alive."""
     ended_lease_id = 0
     while True:

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import (
@@ -16,9 +16,7 @@ from twistedetcd.cli.flags import (
     Flag,
 )
 from twistedetcd.cli.numbers import format_duration
-
-if TYPE_CHECKING:
-    from twistedetcd.protocols.tls import TLSOptions
+from twistedetcd.protocols.tls_options import TLSOptions
 
 GLOBAL_FLAGS = (
     Flag("cacert", TEXT_TYPE, "", "PEM file of the CAs trusted to sign server certificates"),
@@ -140,8 +138,6 @@ def tls_options(settings: Mapping[str, Any]) -> TLSOptions | None:
     """Return the TLS options that the global flags ask for, if any."""
     if not uses_tls_by_default(settings):
         return None
-    from twistedetcd.protocols.tls import TLSOptions  # It loads OpenSSL.
-
     return TLSOptions(
         cert_file=settings["cert"],
         key_file=settings["key"],

@@ -17,7 +17,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH, Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.txn import Key, delete, get, put
@@ -50,7 +50,7 @@ class Claim:
     """
 
     def __init__(
-        self, client: twistedetcd.EtcdClient, queue_prefix: bytes, job_ids: Sequence[bytes], lease: Lease
+        self, client: CoreClient, queue_prefix: bytes, job_ids: Sequence[bytes], lease: Lease
     ) -> None:
         self.lease = lease
         self._client = client

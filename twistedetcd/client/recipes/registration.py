@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.retry import is_transient_error
@@ -23,7 +23,7 @@ from twistedetcd.util.tracebacks import drop_traceback
 REGISTRATION_TTL_SECONDS = 10
 
 
-async def _try_put(client: twistedetcd.EtcdClient, key: bytes, value: bytes, lease_id: int) -> int | None:
+async def _try_put(client: CoreClient, key: bytes, value: bytes, lease_id: int) -> int | None:
     """Return the revision of a put or, after a pause, ``None`` if it failed because of an outage."""
     try:
         return await client.put(key, value, lease_id)
@@ -51,9 +51,7 @@ class Registration:
 
     _log = Logger()
 
-    def __init__(
-        self, client: twistedetcd.EtcdClient, key: bytes, value: bytes, lease: Lease, revision: int
-    ) -> None:
+    def __init__(self, client: CoreClient, key: bytes, value: bytes, lease: Lease, revision: int) -> None:
         self.key, self.value, self.lease = key, value, lease
         self._client = client
         self._attached_lease_id = lease.id
@@ -69,9 +67,7 @@ class Registration:
         self._task.addErrback(self._on_task_failure)
 
     @classmethod
-    async def create(
-        cls, client: twistedetcd.EtcdClient, key: bytes, value: bytes, ttl_seconds: int
-    ) -> Registration:
+    async def create(cls, client: CoreClient, key: bytes, value: bytes, ttl_seconds: int) -> Registration:
         """Write the key, replacing any other, and start to maintain it."""
         lease = await client.lease(ttl_seconds)
         try:

@@ -6,7 +6,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-import twistedetcd
+from twistedetcd.client.core import CoreClient
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import enqueue_and_wait_until_first
 from twistedetcd.errors import EtcdError
@@ -14,6 +14,8 @@ from twistedetcd.util.waiters import OneShotSignal
 
 RESERVATION_SECONDS = 30
 """How long a place is kept for the next take after a timeout."""
+type ReservedPlaces = dict[WaitingPlace, Deferred[None]]
+"""The places that a client keeps for its next takes, each with its reservation."""
 
 
 class WaitingPlace:
@@ -24,6 +26,7 @@ class WaitingPlace:
 
     Args:
         client: The client used for RPCs.
+        reserved_places: The places that the client has reserved.
         line_name: The name of the line, as for a lock.
         lease: The lease for the key, which this object revokes when it leaves.
         wait_for_free_job: Returns once the queue has a free job.
@@ -31,12 +34,14 @@ class WaitingPlace:
 
     def __init__(
         self,
-        client: twistedetcd.EtcdClient,
+        client: CoreClient,
+        reserved_places: ReservedPlaces,
         line_name: bytes,
         lease: Lease,
         wait_for_free_job: Callable[[], Awaitable[None]],
     ) -> None:
         self._client = client
+        self._reserved_places = reserved_places
         self._line_name = line_name
         self._lease = lease
         self._wait_for_free_job = wait_for_free_job
@@ -44,11 +49,11 @@ class WaitingPlace:
         self._turn: OneShotSignal | None = None
 
     @staticmethod
-    def resume_reserved(client: twistedetcd.EtcdClient, line_name: bytes) -> WaitingPlace | None:
+    def resume_reserved(reserved_places: ReservedPlaces, line_name: bytes) -> WaitingPlace | None:
         """Return a place that the client has reserved in a line, if any, and end the reservation."""
-        place = next((place for place in client._reserved_places if place._line_name == line_name), None)
+        place = next((place for place in reserved_places if place._line_name == line_name), None)
         if place is not None:
-            client._reserved_places.pop(place).cancel()
+            reserved_places.pop(place).cancel()
         return place
 
     def wait_for_turn(self) -> Deferred[None]:
@@ -66,11 +71,11 @@ class WaitingPlace:
 
     def reserve(self) -> None:
         """Keep the place for the client's next take, so that polling an empty queue writes nothing."""
-        reservation = self._client._reserved_places[self] = self.wait_for_turn()
+        reservation = self._reserved_places[self] = self.wait_for_turn()
         reservation.addTimeout(RESERVATION_SECONDS, self._client.clock).addBoth(self._end_reservation)
 
     def _end_reservation(self, failure: Failure | None) -> None:
-        if self._client._reserved_places.pop(self, None) is not None:
+        if self._reserved_places.pop(self, None) is not None:
             self.leave()
             if failure is not None:  # the next take meets any persistent error again
                 failure.trap(EtcdError, defer.TimeoutError)

@@ -16,9 +16,9 @@ from twistedetcd.protocols.tls.contexts import (
     ClientTLS,
     ServerTLS,
     TLSFileError,
-    TLSOptions,
     describe_tls_failure,
 )
+from twistedetcd.protocols.tls_options import TLSOptions
 
 __all__ = [
     "TLS_VERSIONS_BY_NAME",

@@ -11,8 +11,9 @@ from twistedetcd.protocols.tls.certificates import (
     read_certificates,
     renewal_time,
 )
-from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions, stat_fingerprint
+from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, stat_fingerprint
 from twistedetcd.protocols.tls.fields import Certificate, comparable_name
+from twistedetcd.protocols.tls_options import TLSOptions
 from twistedetcd.server.warning_list import MemberWarning, WarningKind
 from twistedetcd.sockets.security import (
     can_start_without_peer_crl,

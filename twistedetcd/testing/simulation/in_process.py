@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twistedetcd.api.held_calls import WATCH_PATH
-from twistedetcd.client.client import RANGE_PATH
+from twistedetcd.client.core import RANGE_PATH
 from twistedetcd.errors import EtcdError, NoLeaderError
 from twistedetcd.pb.rpc_pb2 import (
     PutRequest,
