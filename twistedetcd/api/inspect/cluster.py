@@ -7,7 +7,6 @@ from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.python.failure import Failure
 
-from twistedetcd import __version__
 from twistedetcd.api.calls import build_unary_method, peer_wait_seconds, respond_from_deferred
 from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
 from twistedetcd.cluster.members import Member
@@ -23,6 +22,7 @@ from twistedetcd.server.messaging.peer_rpcs import (
     WARNINGS_RPC,
     PeerRPCKind,
 )
+from twistedetcd.version import __version__
 
 IN_FLIGHT_CALLS_MAX = 32
 """Maximum concurrent cluster-wide Inspect calls, so that they cannot crowd out lease peer RPCs."""

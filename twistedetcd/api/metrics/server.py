@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 
 from prometheus_client.core import Metric
 
-from twistedetcd import __version__
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
 from twistedetcd.api.rpc.watch import STREAM_KIND
 from twistedetcd.apply import request as kinds
@@ -14,6 +13,7 @@ from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.server.leader_change.stalls import BACKEND_STALL, WAL_STALL
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warning_list import WarningKind
+from twistedetcd.version import __version__
 
 _OP_LABEL_BY_REQUEST_KIND = {
     kinds.PUT: "Put",

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from threading import Thread
 
-from twistedetcd import __version__
 from twistedetcd.util.logger import Logger
+from twistedetcd.version import __version__
 
 NICENESS = 10
 """The child's priority is below the member's, but it still gets a tenth of a busy core."""
