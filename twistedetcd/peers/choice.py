@@ -17,9 +17,9 @@ from twistedetcd.interfaces import (
     IPeerTransport,
     IPeerTransportFactory,
     IRaftReceiver,
+    PeerNetwork,
     PluginOption,
 )
-from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.raft.types import Message
 

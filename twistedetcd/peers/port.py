@@ -1,17 +1,14 @@
 """The peer listener, which serves the peer protocols and HTTP/1.1 on the same port."""
 
 import re
-from collections.abc import Sequence
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import (
     IAddress,
-    IListeningPort,
     IProtocol,
     IProtocolFactory,
     IReactorTime,
-    IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.internet.protocol import Protocol as TwistedProtocol
@@ -38,21 +35,6 @@ _TLS_HANDSHAKE_BYTE = 0x16  # first byte of a TLS handshake
 _RAFT_REQUEST_PATTERN = re.compile(rb"[A-Z]+ /raft[/ ]")
 _RAFT_REQUEST_PREFIX_BYTES = len(b"OPTIONS /raft/")
 _log = Logger()
-
-
-class PeerNetwork(Protocol):
-    """The network operations that the peer transport needs: listening and dialing."""
-
-    def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
-        """
-        Listen on all peer URLs of this member.
-
-        Raises:
-            MemberError: A peer URL cannot be bound.
-        """
-
-    def endpoint(self, url: str) -> IStreamClientEndpoint:
-        """Return the client endpoint for a peer URL.  It must enforce its own connect timeout."""
 
 
 class PeerPortOwner(Protocol):

@@ -122,7 +122,7 @@ def _time_out_dial(pending: Deferred[IProtocol]) -> None:
 
 @dataclass
 class MemberNetworkInterface:
-    """One member's view of the in-memory network; implements `twistedetcd.peers.port.PeerNetwork`."""
+    """One member's view of the in-memory network; implements `twistedetcd.interfaces.PeerNetwork`."""
 
     network: MemoryNetwork
     member: int

@@ -51,8 +51,8 @@ from twistedetcd.interfaces import (
     IPeerTransport,
     IRaftReceiver,
     IRecipientChecker,
+    PeerNetwork,
 )
-from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.receiver import CheckingReceiver, FakeDBSnapshot, RecordingReceiver, RecordingSink

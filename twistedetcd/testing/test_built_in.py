@@ -14,10 +14,9 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.backends.memory import MemoryFactory
-from twistedetcd.interfaces import IBackend, IPeerTransport
+from twistedetcd.interfaces import IBackend, IPeerTransport, PeerNetwork
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.native.transport import PeerTransport
-from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.testing.backend import BackendKit

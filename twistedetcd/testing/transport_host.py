@@ -13,7 +13,7 @@ from twistedetcd.interfaces import IPeerNetworkFactory, IPeerTransport
 from twistedetcd.testing.memory_reactor import HOST, MemoryHost, MemoryReactor
 
 if TYPE_CHECKING:
-    from twistedetcd.peers.port import PeerNetwork
+    from twistedetcd.interfaces import PeerNetwork
 
 _FIRST_PORT = 12_380
 _PORT_STEP = 100  # A transport may derive further ports from its peer URL's.
@@ -70,7 +70,7 @@ class TransportHost:
 
 @dataclass
 class SimulatedTCPNetwork:
-    """Stands in for the default `twistedetcd.peers.port.PeerNetwork`, which needs real sockets."""
+    """Stands in for the default `twistedetcd.interfaces.PeerNetwork`, which needs real sockets."""
 
     reactor: MemoryReactor
     url: str
