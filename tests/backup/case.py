@@ -14,9 +14,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember
 from tests.server.harness import Writer
+from twistedetcd.backup.encryption.loading import load_keys
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.names import parse_segment_names
-from twistedetcd.backup.targets import DirectoryTarget, load_keys
+from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.kv_hash import compute_kv_hash
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.stores import open_store_read_only

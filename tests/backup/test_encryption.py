@@ -19,8 +19,9 @@ from tests.threads import refuse_threads
 from tests.tiers import extended
 from twistedetcd.backup import targets
 from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.encryption.loading import load_keys
 from twistedetcd.backup.encryption.streaming import SLICE_BYTES
-from twistedetcd.backup.targets import CHUNK_BYTES, DirectoryTarget, RetryingTarget, load_keys
+from twistedetcd.backup.targets import CHUNK_BYTES, DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
 from twistedetcd.errors import BackupError, BackupKeyError, ConfigError
 
@@ -204,7 +205,7 @@ class LayerTests(SynchronousTestCase):
         program = """if True:
             import itertools, sys
             from twistedetcd.backup.encryption.streaming import stream_through
-            from twistedetcd.backup.targets import load_keys
+            from twistedetcd.backup.encryption.loading import load_keys
             chunks = stream_through(load_keys(sys.argv[1])._encrypt, itertools.repeat(bytes(1 << 24)))
             next(chunks)
         """

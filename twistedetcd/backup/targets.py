@@ -11,7 +11,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from io import BufferedReader, RawIOBase
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Protocol, runtime_checkable
+from typing import IO, Protocol, runtime_checkable
 
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.config.backup import parse_backup_location
@@ -20,9 +20,6 @@ from twistedetcd.files.directories import make_directory
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
 from twistedetcd.util.fsync import sync_file
-
-if TYPE_CHECKING:
-    from twistedetcd.backup.encryption.keys import BackupKeys
 
 CHUNK_BYTES = 1 << 20
 PARTIAL_SUFFIX = ".part"
@@ -78,15 +75,6 @@ def remaining_bytes(content: IO[bytes]) -> int:
     end = content.seek(0, os.SEEK_END)
     content.seek(start)
     return end - start
-
-
-def load_keys(path: str, flag: str = "--backup-key-file") -> BackupKeys | None:
-    """Return the keys in a file, or ``None`` if the path is empty.  Raises ``ConfigError``."""
-    if not path:
-        return None
-    from twistedetcd.backup.encryption.keys import read_keys  # It needs an optional library.
-
-    return read_keys(path, flag)
 
 
 def key_ids_of(target: Target) -> Sequence[str]:

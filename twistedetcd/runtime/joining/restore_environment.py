@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import execute
 
-from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_target
+from twistedetcd.backup.encryption.loading import load_keys
+from twistedetcd.backup.targets import RetryingTarget, Target, open_target
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.files import paths
