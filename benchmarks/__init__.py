@@ -7,5 +7,5 @@ Benchmarks that compare twistedetcd with etcd on the same machine; see ``python 
 
 Every run must be validated, and no server may get a performance setting that the others do not.
 
-The modules ``dump``, ``inspection``, ``job_queue``, ``raft`` and ``verification`` measure those features.
+The module ``raft`` measures the Raft core without I/O.
 """
