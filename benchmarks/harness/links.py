@@ -6,7 +6,6 @@ Each host is a new network namespace, with a loopback interface and a TUN device
 start and retransmission. The namespaces have no names, and vanish with their last process and socket.
 """
 
-import ctypes
 import fcntl
 import json
 import os
@@ -16,7 +15,7 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import product
 from statistics import median
@@ -30,7 +29,6 @@ _TUN_PATH, _OWN_NAMESPACE_PATH = "/dev/net/tun", "/proc/thread-self/ns/net"
 _DEVICE = "link0"
 _PING_TIMEOUT_SECONDS = 10.0
 # From <linux/sched.h> and <linux/if_tun.h>.
-_CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 _TUN_F_CSUM, _TUN_F_TSO4 = 1, 2
@@ -91,7 +89,7 @@ class Network:
     def _create_host(self, host: int, resources: ExitStack) -> int:
         """Create a host's namespace, and return the file descriptor of its TUN device."""
         with _restoring_namespace():
-            _call_libc("unshare", _CLONE_NEWNET)
+            _change_namespace(os.unshare)
             self._namespaces[host] = os.open(_OWN_NAMESPACE_PATH, os.O_RDONLY)
             resources.callback(os.close, self._namespaces[host])
             device = os.open(_TUN_PATH, os.O_RDWR)
@@ -118,7 +116,7 @@ class Network:
     def inside(self, host: int) -> Iterator[None]:
         """Move this thread to a host. The sockets, threads and processes that it creates there stay there."""
         with _restoring_namespace():
-            _call_libc("setns", self._namespaces[host], _CLONE_NEWNET)
+            _change_namespace(os.setns, self._namespaces[host])
             yield
 
     def set_links(self, these: Sequence[int], those: Sequence[int], link: Link) -> None:
@@ -172,11 +170,11 @@ def _restoring_namespace() -> Iterator[None]:
         try:
             yield
         finally:
-            _call_libc("setns", original.fileno(), _CLONE_NEWNET)
+            _change_namespace(os.setns, original.fileno())
 
 
-def _call_libc(name: str, *arguments: int) -> None:
-    # The os module has these functions only since Python 3.12.
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments) != 0:
-        reason = os.strerror(ctypes.get_errno())
-        raise LinksUnavailableError(f"needs root, to use network namespaces: {name}: {reason}")
+def _change_namespace(change: Callable[..., None], *descriptor: int) -> None:
+    try:
+        change(*descriptor, os.CLONE_NEWNET)
+    except OSError as error:
+        raise LinksUnavailableError(f"needs root, to use network namespaces: {error.strerror}") from error
