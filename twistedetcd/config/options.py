@@ -126,8 +126,8 @@ class Options(TypedDict, total=False):
     quota_auto_compact: str | timedelta
     """
     Discard the oldest history when the quota is nearly used, but always keep this much. If unset, it is
-    5m for a self-managing member and for serve(), unless --auto-compaction-retention is set to 0;
-    otherwise it is off.
+    5m for a self-managing member, serve() and twistedetcd run, unless --auto-compaction-retention is
+    set to 0; otherwise it is off.
     """
     quota_auto_disarm: bool
     """
@@ -146,7 +146,7 @@ class Options(TypedDict, total=False):
     checksum_verify_interval: str | timedelta
     """
     Interval at which the member verifies its database's checksum in the background. If unset, it is 24h
-    for a self-managing member and for serve(); otherwise it is off.
+    for a self-managing member, serve() and twistedetcd run; otherwise it is off.
     """
     corrupt_check_time: str | timedelta
     compact_hash_check_time: str | timedelta
@@ -161,8 +161,8 @@ class Options(TypedDict, total=False):
     """
     History that automatic compaction keeps: a duration such as 8h, or a number of revisions (see
     --auto-compaction-mode). 0 disables it, and also turns off an unset --quota-auto-compact. If unset,
-    nothing is compacted on a schedule, but a self-managing member and serve() still compact when the
-    quota is nearly used.
+    nothing is compacted on a schedule, but a self-managing member, serve() and twistedetcd run still
+    compact when the quota is nearly used.
     """
     auto_compaction_mode: str
     compaction_batch_limit: int

@@ -154,6 +154,7 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
     Build the backend quota.
 
     The default quota is not enforced on a store that has outgrown it, because the first release had none.
+    It still applies during a ``NOSPACE`` alarm, and with ``--quota-auto-compact`` if the live keys fit.
     """
     write_buffer = disk.write_buffer
     reported_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
