@@ -200,7 +200,7 @@ class InspectionClient(AdminClient):
         Args:
             plan: The writes to make.  More than 128, or more than 1 MB, need several transactions.
             progress: Called in the reactor's thread with the number of planned writes handled so far.
-            check: If false, list the keys that the server refuses in the result's ``failed`` instead.
+            check: If false, keys that the server refuses raise no error, and go to the result's ``failed``.
 
         Raises:
             EtcdError: The server refused a key, such as with `RequestTooLargeError`, and the others were

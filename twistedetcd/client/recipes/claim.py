@@ -1,5 +1,5 @@
 """
-A consumer's claim on a job, which counts as an attempt unless it is withdrawn before it reaches the caller.
+A consumer's claim on a job.  It counts as an attempt unless it is withdrawn before ``take`` returns the job.
 
 A job's version counts its attempts and cannot be lowered, so a claim first writes only ``uncounted/ID``.
 That key is deleted in one of four ways:
@@ -65,7 +65,7 @@ class Claim:
 
     @property
     def ended(self) -> Deferred[None]:
-        """Fires once nothing is left to withdraw: no job was free, or it was delivered or given back."""
+        """Fires once nothing is left to withdraw: no job was free, or the job was delivered or put back."""
         return self._ended_signal.wait()
 
     @property
@@ -108,7 +108,7 @@ class Claim:
         records = response.responses[-1].response_range.kvs
         claim = next((record for record in records if record.lease == self.lease.id), None)
         if claim is None:
-            if self._sent_txn_count > 1:  # an earlier one may still claim a job: start again with a new lease
+            if self._sent_txn_count > 1:  # a late transaction may still claim a job: start with a new lease
                 raise JobLostError
             self._ended_signal.fire()
             return None
@@ -116,7 +116,7 @@ class Claim:
         job_key = self._key(JOBS_SEGMENT, self._job_id)
         job = await call_with_retries(self._client, lambda: self._client.get(job_key))
         self._raise_if_withdrawn()
-        if job is None:  # it was deleted: start again with a lease that has no claim
+        if job is None:  # the job was deleted: start again with a lease that has no claim
             raise JobLostError
         return job, claim
 
@@ -145,7 +145,7 @@ class Claim:
 
     @property
     def _fence_key(self) -> bytes:
-        """A key that is no job's claim, and whose lease makes the transaction of `acquire` do nothing."""
+        """A dummy key in the range that `acquire` checks.  If it has this lease, `acquire` claims no job."""
         return self._key(CLAIMS_SEGMENT, self._job_ids[-1]) + b"\0" + self._owner
 
     def withdraw(self) -> Deferred[None]:
@@ -163,15 +163,17 @@ class Claim:
         keys = [self._key(UNCOUNTED_SEGMENT, job_id) for job_id in self._job_ids]
         deletes = [_if([Key(key).value == self._owner], [delete(key)]) for key in keys]
         # 1. The claim's transaction may still be in flight, and must not be applied after the deletes.
-        # 2. Revoking the lease first would prevent that, but let the next claim count this one.
-        # 3. The fence prevents it while the job stays claimed.
+        # 2. Revoking the lease first would prevent that, but would also free the job.  Another consumer
+        #    could then claim the job before the deletes, and count this attempt.
+        # 3. So put the fence key with the deletes.  A late claim then does nothing, and the job is not freed.
         # Closing the client during an outage abandons these steps, so the attempt then counts.
         try:
             await self._txn([], [put(self._fence_key, b"", self.lease.id), *deletes])
-        except EtcdError:  # the lease is gone or the quota is exceeded, which rejects the claim too
+        except EtcdError:  # A lost lease or a full quota also rejects a late claim, so it needs no fence.
             with suppress(EtcdError):  # the attempt counts, as if the consumer had died
                 await self._txn([], deletes)
-        request = LeaseRevokeRequest(ID=self.lease.id)  # even if it has expired here, during an outage
+        # `Lease.revoke` would send nothing if an outage has outlasted the TTL on this client's clock.
+        request = LeaseRevokeRequest(ID=self.lease.id)
         await call_with_retries(self._client, lambda: self._client.call(LEASE_REVOKE_RPC_PATH, request))
 
     def _end_withdrawal(self, result: Any) -> Any:

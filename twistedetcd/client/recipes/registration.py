@@ -55,20 +55,20 @@ class Registration:
         self.key, self.value, self.lease = key, value, lease
         self._client = client
         self._attached_lease_id = lease.id
-        """The lease that this registration last saw on the key as its own, or 0."""
+        """This registration's lease as last seen on the key; 0 if the key was deleted or overwritten."""
         self._is_closed = False
         self._update_lock = DeferredLock()
         self._log_limiter = LogLimiter(client.clock)
         self._is_update_pending = False
         """Whether the key may have this registration's lease and an earlier value."""
         self._unanswered_lease_id = 0
-        """The latest lease with which a restoration failed, and so may still be applied."""
+        """The lease of the latest restoring put that raised an error.  That put may still be applied."""
         self._task = Deferred.fromCoroutine(self._keep_registered(revision))
         self._task.addErrback(self._on_task_failure)
 
     @classmethod
     async def create(cls, client: CoreClient, key: bytes, value: bytes, ttl_seconds: int) -> Registration:
-        """Write the key, replacing any other, and start to maintain it."""
+        """Write the key, overwriting any existing value, and start to maintain it."""
         lease = await client.lease(ttl_seconds)
         try:
             while (revision := await lease.during(_try_put(client, key, value, lease.id))) is None:
@@ -94,7 +94,7 @@ class Registration:
         Change the value, which is also the one that the client restores from now on.
 
         Returns:
-            Whether it is stored.  If the key is lost or overwritten, it gets this value when it is restored.
+            Whether the value is stored now.  A lost or overwritten key gets the value when it is restored.
 
         Raises:
             RuntimeError: The registration is closed.
@@ -187,7 +187,8 @@ class Registration:
         """Return whether the key belongs to this registration, but has an earlier lease or value."""
         if current.lease != self.lease.id:
             return current.lease == self._attached_lease_id != 0  # the cluster still has the old lease
-        # No condition tells one absence of a key from the next, so a late restoration can create it again.
+        # A put that restores a deleted key can only require that the key is absent.  If that put arrives
+        # late, after a second deletion, it creates the key again with an old value.
         may_be_late = current.lease == self._unanswered_lease_id and current.value != self.value
         return self._is_update_pending or may_be_late
 

@@ -22,7 +22,8 @@ class WaitingPlace:
     """
     A key in the line of idle consumers.  Only the first place watches for jobs.
 
-    A reserved place continues to advance and to watch, and leaves as soon as it would hold up a job.
+    After a take times out, its place is reserved for the client's next take.  A reserved place still advances
+    and watches.  Once it is first and a job is free, it leaves the line, so that it holds up no consumer.
 
     Args:
         client: The client used for RPCs.
