@@ -33,12 +33,12 @@ class _Chain:
 
     Attributes:
         lock_id: Identifies the lock.
-        caller: Shared with the attempts that these callbacks make or wait for.
-        deferred: The attempt's Deferred, which must remain collectable to log an unhandled error.
+        caller: Identifies the caller.  Attempts that these callbacks start or wait for get the same object.
+        deferred: The attempt's Deferred.  Weak, as Twisted logs an unhandled error only on collection.
         began_at: When the attempt began, in the lock's logical time.
-        active_until: Attempts that began before this time found this one still waiting or holding.
+        active_until: The latest logical time at which this attempt is known to have waited or held the lock.
         held: The acquisition; ``None`` while the attempt is pending, and if it failed.
-        has_raised: Whether the attempt ended with an error, which a refused ``try_acquire`` does not.
+        has_raised: Whether the attempt ended with an error.  A refused ``try_acquire`` is no error.
     """
 
     lock_id: object
@@ -60,15 +60,16 @@ class _Chain:
         return target is not None and result is target
 
     def is_another_caller_than(self, other: _Chain) -> bool:
-        """Return whether this holder is known not to be a retry by ``other``, which failed or was lost."""
+        """Return whether this acquisition cannot be a retry of ``other``, which failed or lost the lock."""
         if self.caller is other.caller or self.waits_for(other):
             return False
-        # A retry begins after the attempt that it replaces has ended, and returns to it when it is done.
+        # A retry begins only after `other` has ended.  A retry also finishes its callbacks before those of
+        # `other` resume, so an attempt whose callbacks are still paused is no retry.
         return self.began_at < other.active_until or bool(getattr(self.deferred(), "paused", False))
 
 
 def _run_callback(chain: _Chain, callback: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-    """Run a callback in a frame that has its ``chain``."""
+    """Run a callback.  This frame marks the stack, so that ``release()`` can find ``chain`` there."""
     return callback(*arguments, **keywords)
 
 
@@ -135,23 +136,23 @@ class LockCallbacks:
         return outcome
 
     def _running_chain(self) -> _Chain | None:
-        """Return the chain whose callback is the caller, and did not merely start or resume the caller."""
+        """Return the chain of the callback that is calling this lock, or ``None`` if there is none."""
         for frame, _ in walk_stack(sys._getframe()):
             if frame.f_code is _run_callback.__code__:
                 chain: _Chain = frame.f_locals["chain"]
                 return chain if chain.lock_id is self._lock_id else None
             if frame.f_globals is vars(defer) and frame.f_code is not defer.maybeDeferred.__code__:
-                break
+                break  # A callback beyond Twisted's frame has only started or resumed the caller.
         return None
 
     def own_acquisition(self) -> tuple[bool, HeldLock | None]:
-        """Return whether the running callback determines the caller's acquisition and, if so, that one."""
+        """Return whether the running callback identifies the caller, and the caller's acquisition if any."""
         chain, holder = self._running_chain(), self._latest_holder
         if chain is None or holder is None:
             return False, None
         if chain.is_holding:
             return True, chain.held
-        # A refused try identifies no caller: a holder that polls is refused too.
+        # A refused try_acquire does not count as a failure, because the holder's own try is refused too.
         has_failed_or_lost = chain.has_raised or (chain.held is not None and chain.held.is_lost)
         if has_failed_or_lost and holder.is_another_caller_than(chain):
             return True, None if chain.held is None or chain.held.is_released else chain.held

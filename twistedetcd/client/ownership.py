@@ -31,7 +31,7 @@ _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 @dataclass(eq=False)
 class _Block:
-    """An open ``with`` block: the frame or exit stack that runs it, what it acquired, and where."""
+    """An open ``with`` block: its frame or exit stack, its acquisition, and the instruction that began it."""
 
     runner: object
     held: HeldLock
@@ -45,11 +45,13 @@ class AcquireAttempt:
 
     Attributes:
         caller: Identifies the task or thread that made the attempt.
-        token: Proves whether a later attempt is made in the same context or in a copy of it.
+        token: A ``ContextVar`` token, which shows whether a later attempt has the same context or a copy.
         held: The acquisition; ``None`` while the attempt is pending, and if it failed.
-        block: The block that made the attempt, or whose released acquisition it replaces.
-        is_inside_block: Whether the body of ``block`` made the attempt, which then replaces a lost one too.
-        lease_id: The lease of its key in the wait queue, once it has one.
+        block: The block that the attempt has opened, or the caller's block that was open when the attempt
+            began.  If that block has released its own acquisition, its end releases ``held`` instead.
+        is_inside_block: Whether the body of ``block`` made the attempt.  The block's end then releases
+            ``held`` even if the block's own acquisition was lost and never released.
+        lease_id: The lease of the attempt's key in the wait queue; ``None`` until that lease is granted.
     """
 
     caller: object
@@ -66,7 +68,7 @@ _latest_attempts: ContextVar[WeakKeyDictionary[LockOwnership, AcquireAttempt]] =
 
 
 def _was_made_in_this_context(attempt: AcquireAttempt) -> bool:
-    """Return whether an attempt is not inherited.  This uses up its token, so the caller must replace it."""
+    """Return whether this context made the attempt, and did not inherit it.  Works only once per attempt."""
     try:
         _context_probe.reset(attempt.token)
     except ValueError, RuntimeError:  # the token belongs to another context, which may have used it
@@ -93,7 +95,7 @@ class LockOwnership:
         self._mutex = RLock()  # reentrant, because the garbage collector may end a block at any point
         self._blocks: list[_Block] = []
         self._acquisitions: list[tuple[object, HeldLock]] = []
-        """Callers and their acquisitions: those that were lost but never released, then the latest."""
+        """Pairs of caller and acquisition: first any that were lost but never released, then the latest."""
 
     def _own_attempt(self) -> AcquireAttempt | None:
         attempts = _latest_attempts.get(None)
@@ -125,7 +127,7 @@ class LockOwnership:
             attempt.held = held
 
     def _own_acquisition(self) -> tuple[bool, HeldLock | None]:
-        """Return whether the caller's attempts determine its acquisition and, if so, that acquisition."""
+        """Return whether the caller's own attempts settle what it holds, and its acquisition, if any."""
         attempt = self._own_attempt()
         if attempt is None:
             return False, None
@@ -188,8 +190,10 @@ class LockOwnership:
         (runner, instruction), attempt = _block_runner(frame), self._own_attempt()
         with self._mutex:
             block = next((block for block in reversed(self._blocks) if block.runner is runner), None)
+            # A `with` statement enters and leaves at different instructions.  The same instruction means a
+            # worker's loop that runs the calls of any block, so its frame identifies no block.
             if block is not None and instruction is not None and instruction == block.entry_instruction:
-                block = None  # not a `with` statement, but a worker's loop that runs calls for any block
+                block = None
             if block is None:
                 is_exit_stack = instruction is None
                 if (
@@ -218,7 +222,7 @@ class LockOwnership:
         block.runner = None  # the context keeps the block, and a frame would keep all its local variables
 
     def _discard_block_that_holds_nothing(self) -> None:
-        """Count an unidentified exit against a block that is over, so that the last exit frees the lock."""
+        """On an unidentified exit, forget a lost or released block, so that the last exit frees the lock."""
         block = min(self._blocks, key=lambda block: not (block.held.is_lost or block.held.is_released))
         self._close_block(block)
         self._acquisitions = [entry for entry in self._acquisitions if entry[1] is not block.held]
@@ -240,7 +244,10 @@ class SemaphoreBlocks[SlotT]:
 
     def leave(self, frame: FrameType, has_error: bool) -> list[SlotT]:
         """
-        Return the slots to release: that of the block which ``frame`` leaves, then any that are left over.
+        Return the slots to release, starting with the slot of the block that ``frame`` leaves.
+
+        An exit that matches no block is only counted.  Once there are as many such exits as open blocks, all
+        those blocks must have ended, so their slots are returned too.
 
         Raises:
             RuntimeError: The block cannot be identified, and has no error of its own to propagate.
@@ -248,7 +255,7 @@ class SemaphoreBlocks[SlotT]:
         runner, instruction = _block_runner(frame)
         with self._mutex:
             block = next((block for block in reversed(self._blocks) if block[0] is runner), None)
-            # The same instruction is not a `with` statement, but a worker's loop that runs any block's calls.
+            # The same instruction means a worker's loop; see `LockOwnership.leave_block`.
             if block is None or (instruction is not None and instruction == block[1]):
                 self._unidentified_exit_count += 1
                 ended = []
