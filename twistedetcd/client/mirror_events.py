@@ -16,8 +16,8 @@ def diff_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Itera
     """
     Yield the events that turn ``old`` into ``new``, which is the state at ``revision``.
 
-    Unchanged keys are cheap to skip, so they cause no pause.  The blocking client's ``next(0)`` would take
-    that pause for the end of the events.
+    Unchanged keys are skipped without letting the reactor run, as that is cheap.  During such a pause, the
+    blocking client's ``next(0)`` would time out although a change is pending.
     """
     for key in filterfalse(new.__contains__, old):
         yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision), prev_kv=old[key])
@@ -53,7 +53,7 @@ class PendingEvents:
         return self._slice.popleft() if self._slice else None
 
     def take_slice(self) -> list[Event]:
-        """Take the rest of the current slice for another thread, whose next request replaces the pause."""
+        """Take the rest of the slice for another thread.  The reactor runs meanwhile, so no pause follows."""
         self._needs_pause = False
         events = list(self._slice)
         self._slice.clear()
