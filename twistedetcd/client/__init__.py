@@ -3,10 +3,10 @@ An etcd client for Twisted applications, and its gRPC transport.
 
 - ``client``: the high-level API over any `IChannel`: transactions (``txn``, ``stm``), mirrors, locks
   (``ownership``, ``lock_callbacks``), elections (``queue``) and key namespaces (``prefixed``).
-- ``core``: its methods for keys, watches and leases, on which those features and the recipes are built.
+- ``core``: the client's methods for keys, watches and leases.  Those features and the recipes build on them.
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
-- ``admin``: its methods for members, maintenance, users and roles.
-- ``inspection``: its methods for key history, reverting, space usage and client load.
+- ``admin``: the client's methods for members, maintenance, users and roles.
+- ``inspection``: the client's methods for key history, reverting, space usage and client load.
 - ``channel``: the network channel, with load balancing (``balancer``, ``pool``), ``write_order``, ``retry``
   and ``login``.
 - ``connection``, ``health``, ``headers``, ``dialing``, ``tls``, ``addresses``: a single gRPC connection.

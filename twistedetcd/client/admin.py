@@ -79,7 +79,7 @@ class AdminClient:
             if is_unconfirmed(response):
                 _log.warn(UNCONFIRMED_SNAPSHOT_WARNING)
 
-        # Several downloads to one path may be in flight.
+        # The temporary name is random, because several downloads to one path may be in flight.
         with replacing_file(LOCAL_FILES, str(path), f"{path}.{token_hex(4)}.part") as file:
             call = self.channel.open(MAINTENANCE_SERVICE + "Snapshot", write_snapshot_chunk)
             call.send(rpc.SnapshotRequest())
@@ -226,7 +226,7 @@ class AdminClient:
         Give a role access to a key, or to the range [``key``, ``end``).
 
         Raises:
-            ValueError: The client is prefixed, and the keys are not all under its prefix, which is not added.
+            ValueError: The range is outside a prefixed client's prefix.  Pass whole keys, with the prefix.
         """
         request = rpc.AuthRoleGrantPermissionRequest(
             name=role, perm=Permission(permType=access.upper(), **range_of(key, end))

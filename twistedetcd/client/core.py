@@ -85,7 +85,7 @@ class CoreClient(AdminClient):
     def _register_for_close[OpenResourceT: OpenResource](self, resource: OpenResourceT) -> OpenResourceT:
         """Register a lease, watch, mirror or claim so that closing the client stops it."""
         self._resources_to_close[resource] = None
-        # A lease takes a use of its `ended` to mean that the application learns of its loss.
+        # Avoid `Lease.ended`: once that is used, the lease assumes that the application learns of a loss.
         ended = resource._lease_ended_signal.wait() if isinstance(resource, Lease) else resource.ended
         ended.addCallback(lambda _: self._unregister_from_close(resource))
         if self._parent_client is not None:
@@ -288,7 +288,7 @@ class CoreClient(AdminClient):
     def _watch_after(
         self, revision: int, key: bytes, end: bytes | None = None, only: EventKind | None = None
     ) -> Watch:
-        """Watch for changes after the ``revision`` of a read, noticing if the store has gone back since."""
+        """Watch for changes after a read's ``revision``.  The watch fails if the store has gone below it."""
         request = WatchCreateRequest(
             **range_of(key, end), start_revision=revision + 1, filters=watch_filters(only)
         )
@@ -309,8 +309,8 @@ class CoreClient(AdminClient):
         path, requested_at = LEASE_GRANT_RPC_PATH, self.clock.seconds()
         granted = await self.call(path, request)
         if (waited := self.clock.seconds() - requested_at) >= granted.TTL / 2:
-            # A grant that waited out an outage may have too little time left for a renewal. The second
-            # attempt shares the first one's timeout.
+            # After an outage, too little of the TTL may be left for a renewal, so grant another lease.
+            # The second grant gets what the first has left of the default call timeout.
             requested_at = self.clock.seconds()
             granted = await self.channel.call(
                 path, request, max(LEASE_REGRANT_TIMEOUT_SECONDS_MIN, CALL_TIMEOUT_SECONDS - waited)
@@ -327,7 +327,7 @@ class CoreClient(AdminClient):
 
 
 def expiry_grant_request(ttl_seconds: int, lease: int) -> LeaseGrantRequest:
-    """Return the request for the lease of a write with ``ttl_seconds``, which excludes a ``lease``."""
+    """Return the lease request for a write with ``ttl_seconds``; raise `ValueError` if ``lease`` is set."""
     if lease:
         raise ValueError("pass either lease or ttl_seconds, not both")
     return LeaseGrantRequest(TTL=as_positive_number(ttl_seconds, "ttl_seconds"))

@@ -1,4 +1,4 @@
-"""The creation of a key.  If it expires, its lease shows which of several competing calls has created it."""
+"""Creates a key if it is absent.  The lease of an expiring key shows which competing call has created it."""
 
 from contextlib import suppress
 
@@ -15,7 +15,7 @@ from twistedetcd.util.waiters import OneShotSignal
 
 
 class Revocations:
-    """The revocations in flight that undo a client's creations.  They continue if their callers cancel."""
+    """The lease revocations in flight that clean up after a client's failed or cancelled ``create`` calls."""
 
     def __init__(self, channel: IChannel) -> None:
         self._channel = channel
@@ -55,15 +55,16 @@ async def create_expiring_key(
 
     Any other outcome revokes the lease.  That also rejects or undoes a write that is still in flight.
     """
-    # Otherwise a repeated call would lose to the write of a cancelled call, which is then undone.
+    # The key of a cancelled call may still exist.  Without this wait, a repeated call would find that key and
+    # return False, just before the revocation deletes the key.
     await revocations.wait(key)
-    if (await client.range(key, count_only=True)).count:  # Most losers therefore write nothing.
+    if (await client.range(key, count_only=True)).count:  # Spares most losing calls a lease grant.
         return False
     lease_id = (await client.call(LEASE_GRANT_RPC_PATH, grant)).ID
     try:
         is_created = await _create_or_find_out(client, key, value, lease_id)
     except CancelledError:
-        revocations.start(key, lease_id)  # The caller waits no longer.
+        revocations.start(key, lease_id)  # Not awaited, because the caller has cancelled.
         raise
     except EtcdError:
         await revocations.start(key, lease_id)
@@ -79,7 +80,7 @@ async def _create_or_find_out(client: CoreClient, key: bytes, value: bytes, leas
     except EtcdError as error:
         # The write is not sent again: if the key was deleted meanwhile, this call would create it twice.
         if is_transient_error(error) and not isinstance(error, UnsentError):
-            with suppress(EtcdError):  # The read's error might claim that nothing was sent.
+            with suppress(EtcdError):  # Raise the write's error: the read's could say that nothing was sent.
                 record = await client.get(key)
                 if record is not None and record.lease == lease_id:
                     return True

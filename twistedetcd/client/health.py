@@ -2,7 +2,7 @@
 The states of a client's connection, without I/O.
 
 ========= =========================== =====================================================================
-State     New calls                   It ends
+State     New calls                   How the state ends
 ========= =========================== =====================================================================
 Healthy   All                         A timeout, or a cancellation during silence, sends a ping: suspect
 Suspect   If no connection is healthy After 6 s: closed if a timeout sent the ping, and otherwise suspended
@@ -16,9 +16,9 @@ connection without calls is closed at once if a write has taken another connecti
 
 A frozen server keeps its connections open, and a firewall drops them without notice, so only a ping can tell
 a slow call from a dead connection.  A cancellation is weaker evidence than a timeout: a lease gives up a
-renewal within seconds, and the ping may wait behind another call's upload.  Suspension covers both cases.
-If the connection is dead, the next renewal takes the spare in time.  If it has only stalled, its calls and
-watches survive, and the spare is closed once it has no calls.
+renewal within seconds, and the ping may wait behind another call's upload.  So silence after a cancellation
+first only suspends the connection.  If the connection is dead, the next renewal takes the spare in time.  If
+the connection has only stalled, its calls and watches survive, and the spare is closed once it has no calls.
 """
 
 from enum import Enum, auto
@@ -29,13 +29,14 @@ from twistedetcd.protocols.http2.keepalive import PING_STRIKES_MAX, KeepalivePol
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
 EARLY_PING_SECONDS = PING_INTERVAL_SECONDS_MIN
-"""Between two responses, a server may tolerate only `PING_STRIKES_MAX` pings this soon after another."""
+"""A ping this soon after another is early.  A server may allow only `PING_STRIKES_MAX` per response."""
 PROBE_INTERVAL_SECONDS_MIN = 5.0
 """
 Minimum time between two liveness pings, unless a response arrives between them.
 
-The connection may be dropped just after a ping was answered.  A longer interval would then cost a lease of
-20 s.  A shorter interval would use up the early pings between two of its renewals.
+The connection may be dropped just after a ping was answered.  With a longer interval, a lease of 20 s would
+then expire before the client noticed.  With a shorter interval, the client would use up the early pings that
+a server allows between two renewals of that lease.
 """
 SILENCE_SECONDS_MIN = 0.25
 """
@@ -46,7 +47,7 @@ This is less than any lease waits for a renewal, and more than a round trip with
 
 
 class ConnectionState(Enum):
-    """A row of the table above, or the end."""
+    """A row of the table in this module's docstring, or the final state ``CLOSED``."""
 
     HEALTHY = auto()
     SUSPECT = auto()
@@ -60,7 +61,7 @@ class ConnectionHealth:
     The state of one connection.  Its owner reports each event, with the time in seconds.
 
     Args:
-        keepalive: A connection is suspect for its timeout, and suspended for its interval.
+        keepalive: Its timeout is how long a connection stays suspect, and its interval how long suspended.
 
     Attributes:
         state: The current state.
@@ -77,7 +78,7 @@ class ConnectionHealth:
         self._next_probe_at = -inf
         self._last_ping_at = -inf
         self._early_ping_count = 0
-        """How many pings the server may hold against this connection."""
+        """The early pings since the last response.  After too many, the server closes the connection."""
 
     @property
     def accepts_calls(self) -> bool:

@@ -45,7 +45,8 @@ class PasswordAuthenticator:
             self.token = None
 
     def on_password_changed(self, user: str, password: str) -> None:
-        """Use ``password`` for later logins if ``user`` is ours.  It is empty if only its hash is known."""
+        """If ``user`` is this client's user, use ``password`` for later logins."""
+        # The password is empty if the request has set only a hash.
         if password and user == self._authenticate_request.name:
             self._authenticate_request = AuthenticateRequest(name=user, password=password)
 

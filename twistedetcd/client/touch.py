@@ -6,7 +6,7 @@ from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest
 
 
 async def renew_lease_of_key(client: CoreClient, key: bytes) -> bool:
-    """Renew the lease that a key has, and return whether it had one that was alive."""
+    """Renew a key's lease once.  Return ``False`` if the key is absent, has expired or has no lease."""
     ended_lease_id = 0
     while True:
         records = (await client.range(key, keys_only=True)).kvs

@@ -64,7 +64,7 @@ def keep_alive_until_fired[ResultT](owner: object, waiting: Deferred[ResultT]) -
 
 
 def when_garbage_collected(owner: object, clock: Any, release: Callable[[], object]) -> Any:
-    """Schedule ``release`` once ``owner`` is collected, which any thread may do.  Returns the finalizer."""
+    """Return a finalizer that runs ``release`` in the reactor, whichever thread collects ``owner``."""
     schedule = getattr(clock, "callFromThread", None) or partial(clock.callLater, 0)
     finalizer = weakref.finalize(owner, schedule, release)
     finalizer.atexit = False

@@ -8,8 +8,9 @@ on the spare would overtake the stalled writes: all would succeed, and an older 
 So a write takes the connection of the writes in flight, and waits while that connection is suspended.  It
 does not wait for a connection that is merely full, because a proxy's stream limit would then slow all writes.
 
-A write that its caller has abandoned can still arrive, and undo a later write.  So it counts as in flight
-until the server sends something.  The next write closes an idle suspended connection instead of waiting.
+A write that was cancelled or has timed out can still arrive, and undo a later write.  So it counts as in
+flight until the server sends something on its connection.  If that connection is suspended and has no calls,
+the next write does not wait: the write takes the spare, and the suspended connection is closed.
 """
 
 from collections import Counter
