@@ -55,6 +55,18 @@ class EmptyBesideBackupTests(ServiceCase):
         self.assertEqual(2, on_fatal.call_count)
         self.assertIsNone(await build("127.0.0.1", self.mktemp()).client.get("key"))
 
+    async def test_member_that_has_its_store_but_no_wal_is_not_called_empty(self):
+        etcd = self.build(self.flag, f"--wal-dir={Path(self.mktemp()).absolute()}")
+        etcd.startService()
+        await etcd.client.put("key", "value")
+        while not any(self.target.rglob("*.sha256")):
+            await deferLater(reactor, 0.02)
+        await etcd.stopService()
+        self.services.append(EtcdService(config_of(self.directory, self.flag), reactor, on_fatal=Mock()))
+        self.services[-1].startService()
+        with self.assertRaisesRegex(MemberError, "holds no WAL; check --wal-dir"):
+            await self.services[-1].ready
+
     async def test_call_right_after_the_start_succeeds_although_the_target_is_silent(self):
         self.patch(own_backup, "STATIC_SEARCH_SECONDS_MAX", 0.05)
         responds = self.silence_target()
