@@ -47,6 +47,7 @@ class SectionTests(SynchronousTestCase):
             "peer-cert-allowed-cn: []",
             f"{HTTPS}{CLIENT}: {{{WITH_CA}}}\nclient-cert-auth: true\ntrusted-ca-file: ca",
             f"{PEER}: {{{WITH_CA}, peer-client-cert-auth: true}}",
+            f"x-tls: &tls {{{WITH_CA}}}\n{PEER}: *tls",
         ):
             self.assertIn("is an unknown key", "".join(parsed(file=text).warnings))
 
