@@ -61,7 +61,8 @@ class ConnectionHealth:
     The state of one connection.  Its owner reports each event, with the time in seconds.
 
     Args:
-        keepalive: Its timeout is how long a connection stays suspect, and its interval how long suspended.
+        keepalive: Sets the two times in this module's table.  A connection with an unanswered ping is suspect
+            for the policy's timeout.  It may then be suspended, without new calls, for the policy's interval.
 
     Attributes:
         state: The current state.

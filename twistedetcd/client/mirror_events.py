@@ -60,7 +60,11 @@ class PendingEvents:
         return events
 
     async def advance(self) -> None:
-        """Either pause or build a slice, which may be empty.  Cancelling this loses no event."""
+        """
+        Make the next slice of events available to `take_one`.  Cancelling this loses no event.
+
+        After a full slice, a call only waits for the next reactor turn, so the caller must call again.
+        """
         if self._needs_pause:
             await deferLater(self._clock, 0)
             self._needs_pause = False

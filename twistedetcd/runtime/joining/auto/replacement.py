@@ -76,7 +76,10 @@ class Replacement:
 
     async def run(self) -> None:
         """
-        Empty the data directory once this member's removal has committed, or find that it was not removed.
+        Have the cluster remove this member, and then move its unusable data aside, so that it can join again.
+
+        Meanwhile, it listens on its peer URLs to report its damage.  If the data turns out to be usable after
+        all, the method returns without moving it.
 
         Raises:
             DirectoryChangedError: Something else has changed the directories.

@@ -70,7 +70,11 @@ class BuiltStore(NamedTuple):
 
 
 class StagedRestore:
-    """The staging directory of an unused data directory, whose lock the caller holds."""
+    """
+    Rebuilds a store from a backup in a staging directory, and then commits or discards that store.
+
+    The data directory must be unused, and the caller must hold the data directory's lock.
+    """
 
     _log = Logger()
 
