@@ -563,6 +563,12 @@ class PeerRPCTests(PeersCase):
         self.clock.pump([0.1] * 80)
         self.failureResultOf(response, NoLeaderError)
 
+    def test_stop_fails_a_leader_rpc_that_waits_to_retry_and_leaves_no_timer(self) -> None:
+        response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")
+        self.peers.stop()
+        self.failureResultOf(response, StoppedError)
+        self.assertEqual([], self.clock.getDelayedCalls())
+
     def test_leader_rpc_reports_no_leader_rather_than_an_earlier_timeout(self) -> None:
         self.node.lead = ONE
         response = self.peers.rpc.call_leader(TIME_TO_LIVE_RPC, b"7")

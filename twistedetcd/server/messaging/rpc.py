@@ -5,7 +5,6 @@ from math import inf
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import (
@@ -26,6 +25,7 @@ from twistedetcd.server.messaging.peer_rpcs import PeerRPCKind
 from twistedetcd.server.requests.refusals import OverloadRejections
 from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS
 from twistedetcd.util.tracebacks import drop_traceback
+from twistedetcd.util.waiters import OneShotSignal
 
 LEADER_RPCS_IN_FLIGHT_MAX = 1000  # concurrent peer RPCs to the leader
 RPC_RETRY_SECONDS = 0.05
@@ -68,11 +68,11 @@ class RPCDispatcher:
         self.handlers: dict[str, RPCHandler] = {}
         self.handlers_with_sender: dict[str, RPCHandlerWithSender] = {}
         self._leader_rpcs_in_flight = 0
-        self._is_stopped = False
+        self._stopped = OneShotSignal()
 
     def stop(self) -> None:
         """Reject further RPCs from and to peers, and stop retrying those to the leader."""
-        self._is_stopped = True
+        self._stopped.fire()
 
     def answer(self, kind: str, body: bytes, sender: int = NO_MEMBER) -> Deferred[bytes]:
         """
@@ -83,7 +83,7 @@ class RPCDispatcher:
             body: The encoded request.
             sender: The peer that made it, if that peer may count toward a quorum; otherwise ``NO_MEMBER``.
         """
-        if self._is_stopped:
+        if self._stopped.has_fired:
             return fail(StoppedError())
         try:
             if kind in self.handlers_with_sender:
@@ -106,7 +106,7 @@ class RPCDispatcher:
 
     def ask(self, member: int, kind: PeerRPCKind, body: bytes, seconds_max: float = inf) -> Deferred[bytes]:
         """Make one attempt at a peer RPC, locally if it is for this member. ``seconds_max`` shortens it."""
-        if self._is_stopped:
+        if self._stopped.has_fired:
             return fail(StoppedError())
         if member == self._raft.id:
             return self.answer(kind.name, body)
@@ -137,7 +137,7 @@ class RPCDispatcher:
 
     async def _call_leader_with_retries(self, kind: PeerRPCKind, body: bytes, deadline: float) -> bytes:
         last_error: EtcdError = NoLeaderError()
-        while (left := deadline - self._clock.seconds()) > 0 and not self._is_stopped:
+        while (left := deadline - self._clock.seconds()) > 0 and not self._stopped.has_fired:
             leader = self._raft.lead
             if leader == NO_MEMBER:
                 last_error = NoLeaderError()
@@ -149,8 +149,9 @@ class RPCDispatcher:
                         raise
                     drop_traceback(error)
                     last_error = error
-            await deferLater(self._clock, min(RPC_RETRY_SECONDS, left))
-        raise StoppedError if self._is_stopped else last_error
+            # A stop ends the pause, so that no timer outlives the member.
+            await self._stopped.wait().addTimeout(min(RPC_RETRY_SECONDS, left), self._clock, lambda *_: None)
+        raise StoppedError if self._stopped.has_fired else last_error
 
 
 def decode_uint64(data: bytes) -> int:
