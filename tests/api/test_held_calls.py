@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.api.calls import NULL_RECEIVER
 from twistedetcd.api.channel import UNAVAILABLE_METHODS, InProcessChannel
 from twistedetcd.api.held_calls import WATCH_PATH, HeldCalls, is_local_call
-from twistedetcd.errors import CallTimeoutError, StoppedError
+from twistedetcd.errors import StoppedError, TimeoutError
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, PutRequest, RangeRequest
 from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.protocols.grpc.calls import Method
@@ -94,8 +94,8 @@ class HeldCallTests(SynchronousTestCase):
         renewal = self.channel.call(PATH_BY_NAME["Lease/LeaseKeepAlive"], LeaseKeepAliveRequest())
         put, watch = self.put(b"k"), self.channel.open(WATCH_PATH, lambda response: None)
         self.clock.advance(TIMEOUT_SECONDS)
-        self.failureResultOf(put, CallTimeoutError)
-        self.failureResultOf(renewal, CallTimeoutError)
+        self.failureResultOf(put, TimeoutError)
+        self.failureResultOf(renewal, TimeoutError)
         self.assertNoResult(watch.ended)
         self.channel.attach(self.methods)
         self.assertEqual([b"watch"], self.served)

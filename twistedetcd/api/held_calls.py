@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import Code, NeverProposedError
+from twistedetcd.errors import Code, TimeoutError
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.util.timer import Timer
 
@@ -74,7 +74,7 @@ class HeldCalls:
 
     def _time_out(self, call: HeldCall) -> None:
         self.discard(call)
-        call.fail(NeverProposedError.code, NeverProposedError.message)
+        call.fail(TimeoutError.code, TimeoutError.message)
 
     def discard(self, call: HeldCall) -> None:
         """Forget a call that has ended, if it is held."""
