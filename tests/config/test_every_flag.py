@@ -11,11 +11,11 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
+from docs._tools.flags_page import flags_markdown
 from tests.tiers import extended
 from twistedetcd.config import FILE_KEYS, Config, env_var_name, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
 from twistedetcd.config.kinds import BOOL_TYPE, LIST_TYPE, PATH_TYPE, STRING_TYPE, URLS_TYPE
-from twistedetcd.config.manual import flags_markdown
 from twistedetcd.errors import ConfigError, UsageError
 
 UNUSUAL_VALUES = (
@@ -225,7 +225,8 @@ class EveryFlagTests(SynchronousTestCase):
     @extended
     def test_make_flags_prints_the_flags_page(self) -> None:
         makefile = Path(twistedetcd.__file__).parents[1] / "Makefile"
-        [program] = re.findall(r"python -c '(.*)' > docs/flags.md", makefile.read_text())
+        [module] = re.findall(r"python -m (.*) > docs/flags.md", makefile.read_text())
         self.assertEqual(
-            flags_markdown(), subprocess.check_output([sys.executable, "-c", program], text=True)
+            flags_markdown(),
+            subprocess.check_output([sys.executable, "-m", module], cwd=makefile.parent, text=True),
         )

@@ -5,11 +5,11 @@ from inspect import getmembers
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from docs._tools.flags_page import flags_markdown
 from scripts.generate_options import options_source
 from tests.tiers import extended
 from twistedetcd.config import Config, help_text, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
-from twistedetcd.config.manual import flags_markdown
 
 PROPERTY_NAMES = [name for name, member in getmembers(Config) if isinstance(member, property)]
 UNSET_FLAGS = [flag for flag in FLAG_BY_NAME.values() if flag.if_unset]

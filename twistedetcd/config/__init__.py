@@ -5,7 +5,7 @@ A member's configuration, read from flags, ``ETCD_*`` environment variables or a
 - ``flagtable`` defines the flags and their defaults; ``kinds`` defines the syntax of their values.
 - ``checks``, ``tlschecks`` and ``ciphers`` validate combinations of flags.
 - ``keywords`` turns keyword options into arguments; ``make flags`` writes their types to ``options``.
-- ``plugins`` looks up plugins by name; ``manual`` generates ``--help`` and ``docs/flags.md``.
+- ``plugins`` looks up plugins by name; ``manual`` generates ``--help``.
 
 The caller passes in the arguments, the environment and a file reader; the package never reads the process's
 own.  An error's class determines the exit status, which scripts depend on.
