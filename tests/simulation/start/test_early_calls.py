@@ -4,7 +4,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
 from tests.simulation.members import MembershipScenario
-from twistedetcd.errors import CallTimeoutError, StoppedError
+from twistedetcd.errors import StoppedError, TimeoutError
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 
 
@@ -48,7 +48,7 @@ class EarlyCallTests(MembershipScenario):
         self.run_for(self.machine.config.request_timeout_seconds - 0.1)
         self.assertNoResult(put)
         self.run_for(0.2)
-        self.failureResultOf(put, CallTimeoutError)
+        self.failureResultOf(put, TimeoutError)
         self.resume_members(*self.cluster.machines)
         self.assertEqual([], self.keys())
 
