@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from benchmarks.client import blocking
 from benchmarks.client.blocking import Client
 from benchmarks.client.codec import CallError, ServerFaultError
+from tests.tiers import if_long
 from twistedetcd.protocols.http2.framing import (
     DATA,
     END_HEADERS,
@@ -32,6 +33,7 @@ def message(text: bytes) -> bytes:
     return b"\0" + len(text).to_bytes(4, "big") + text
 
 
+@if_long
 class CallTests(SynchronousTestCase):
     """Several calls may be in flight on one connection."""
 
@@ -51,6 +53,7 @@ class CallTests(SynchronousTestCase):
         self.assertIn(b"yyy", server.recv(1 << 17))
 
 
+@if_long
 class StreamTests(SynchronousTestCase):
     """Streaming RPCs."""
 

@@ -9,6 +9,7 @@ from benchmarks.client.codec import (
     request_frames,
     request_headers,
 )
+from tests.tiers import if_long
 from twistedetcd.protocols.http2.framing import (
     ACK,
     DATA,
@@ -27,6 +28,7 @@ from twistedetcd.protocols.http2.hpack import encode
 from twistedetcd.protocols.http2.server import ServerConnection
 
 
+@if_long
 class ResponseParserTests(SynchronousTestCase):
     """Server frames are parsed into responses, however they are split."""
 

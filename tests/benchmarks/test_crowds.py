@@ -23,6 +23,7 @@ class CrowdTests(SynchronousTestCase):
             self.assertEqual(bool(case.figure_title), outcome.figure is not None, name)
 
 
+@if_long
 class FailedCrowdTests(SynchronousTestCase):
     def test_time_until_a_call_fails_is_not_reported_as_the_time_of_the_crowd(self):
         self.patch(crowds, "start_cluster", mock.MagicMock())

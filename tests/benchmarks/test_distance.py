@@ -14,6 +14,7 @@ from benchmarks.workloads.distance import (
     DistantCluster,
     corrected_delay_ms,
 )
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveResponse
 
 TERM = 2
@@ -28,6 +29,7 @@ def cluster(leader_term=TERM, added_revisions=1):
     return DistantCluster("name", mock.Mock(), leader, follower, TERM)
 
 
+@if_long
 class DistanceTests(SynchronousTestCase):
     def test_request_goes_only_to_the_member_that_its_row_names(self):
         for through_leader, role in ((True, "leader"), (False, "follower")):

@@ -18,6 +18,7 @@ from benchmarks.harness.programs import OURS, Program
 from benchmarks.harness.session import Group
 from benchmarks.results import Result, Results, Row
 from tests.descriptors import HAS_PROC
+from tests.tiers import if_long
 
 ETCD = Program("etcd 1", list, tool=lambda suffix: [f"/absent/etcd{suffix}"])
 CONDITIONS = {
@@ -40,6 +41,7 @@ def write(path, text):
     path.write_text(text)
 
 
+@if_long
 class RunTests(SynchronousTestCase):
     """The plan has the steps ``a`` and ``b``, in which twistedetcd takes 1 ms and etcd 2 ms."""
 
@@ -163,6 +165,7 @@ class RunTests(SynchronousTestCase):
             self.assertEqual((1, []), (command.main([]), self.measured))
 
 
+@if_long
 class ConditionTests(SynchronousTestCase):
     def test_only_code_that_can_change_a_result_changes_the_digest(self):
         checkout = Path(self.mktemp())
@@ -203,6 +206,7 @@ def fake_figures(rounds, ours=1.0, theirs=2.0):
     return tables.Figures(measured, CONDITIONS)
 
 
+@if_long
 class TableTests(SynchronousTestCase):
     def test_plan_measures_every_row_that_a_table_or_the_chart_has(self):
         figures = fake_figures(3)

@@ -13,6 +13,7 @@ from benchmarks.harness.certificate import Certificate
 from benchmarks.harness.processes import BenchError
 from benchmarks.workloads import go_client
 from benchmarks.workloads.go_client import WORKLOADS, parse_summary, validate
+from tests.tiers import if_long
 
 ERRORS = "\nError distribution:\n  [7]\tetcdserver: request timed out\n"
 SUMMARY = (
@@ -21,6 +22,7 @@ SUMMARY = (
 )
 
 
+@if_long
 class GoClientTests(SynchronousTestCase):
     def test_go_benchmark_output_parser_skips_failures_and_sums_reads_and_writes(self):
         self.assertEqual((200, 1500, 0.5, 2), parse_summary(SUMMARY + ERRORS))

@@ -24,10 +24,11 @@ from benchmarks.harness.programs import (
     takes_flags,
 )
 from benchmarks.harness.servers import log_tail, start
-from tests.tiers import extended
+from tests.tiers import extended, if_long
 from twistedetcd.protocols.http2.framing import DATA, frame
 
 
+@if_long
 class LogTailTests(SynchronousTestCase):
     def test_fatal_error_is_quoted_rather_than_the_shutdown_that_follows_it(self) -> None:
         log = Path(self.mktemp())
@@ -37,6 +38,7 @@ class LogTailTests(SynchronousTestCase):
         self.assertEqual("; its log ends with: last", log_tail(log))
 
 
+@if_long
 class WatchTests(SynchronousTestCase):
     """The watch benchmarks."""
 
@@ -57,6 +59,7 @@ class WatchTests(SynchronousTestCase):
         self.assertEqual({}, inbox.take_bodies())
 
 
+@if_long
 class TLSTests(SynchronousTestCase):
     """The TLS benchmarks use a generated certificate."""
 
@@ -81,6 +84,7 @@ class TLSTests(SynchronousTestCase):
             server.client.close()
 
 
+@if_long
 class ProgramTests(SynchronousTestCase):
     """Locating programs and building their command lines."""
 
@@ -123,6 +127,7 @@ class ProgramTests(SynchronousTestCase):
         )
 
 
+@if_long
 class ProcessesTests(SynchronousTestCase):
     """Child processes are accounted for and cleaned up."""
 
@@ -149,6 +154,7 @@ class ProcessesTests(SynchronousTestCase):
         self.assertIn("/no/such/program", str(error))
 
 
+@if_long
 class MachineTests(SynchronousTestCase):
     """The description of the benchmark host."""
 

@@ -23,6 +23,7 @@ from tests.tiers import extended, if_long
 NEEDS_PROC = "needs /proc, from which the benchmarks read their measurements"
 
 
+@if_long
 class OptionTests(SynchronousTestCase):
     def test_quantities_take_decimal_and_binary_units(self):
         texts = {"8GB": 8 * 10**9, "1.5 gib": 3 << 29, "5M": 5 * 10**6, "5,000": 5000, "5_000": 5000, "9B": 9}
@@ -41,6 +42,7 @@ class OptionTests(SynchronousTestCase):
         self.assertRaises(argparse.ArgumentTypeError, command.select_steps, "fill,nothing")
 
 
+@if_long
 class CheckTests(SynchronousTestCase):
     def problems(self, server, step, **figures):
         return list(find_problems(Outcome(server, step, {"disk_mb": 1, "writes": 9, **figures}), 10**9))
@@ -66,6 +68,7 @@ class CheckTests(SynchronousTestCase):
             self.assertEqual(size, disk_bytes(directory, [os.getpid()]))
 
 
+@if_long
 class RunTests(SynchronousTestCase):
     def run_command(self, *arguments):
         """Run twistedetcd with its own tools; return the exit status, and check that no data remains."""
@@ -86,7 +89,6 @@ class RunTests(SynchronousTestCase):
             self.assertEqual(1, self.run_command("--size=1000TB", f"--steps={steps}"))
             self.assertIn(f"need {gigabytes} GB", sys.stderr.getvalue())
 
-    @if_long
     @skipUnless(os.access("/sys/fs/cgroup/memory", os.W_OK), "needs root, and version 1 of cgroups")
     def test_member_runs_in_a_cgroup_with_the_memory_limit_which_is_removed_afterwards(self):
         def read_limit(cluster):
@@ -124,7 +126,6 @@ class RunTests(SynchronousTestCase):
         self.assertEqual(1, self.run_after_fill(interrupt))
         self.assertIn("| fill |", sys.stdout.getvalue())
 
-    @if_long
     def test_every_step_passes_on_a_store_of_the_requested_size(self):
         path = Path(self.mktemp())
         self.assertEqual(0, self.run_command("--size=5MB", f"--json={path}"), sys.stderr.getvalue())

@@ -7,9 +7,10 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from benchmarks.harness.link_carrier import Direction
 from benchmarks.harness.links import Link, LinksUnavailableError, Network, address
-from tests.tiers import extended
+from tests.tiers import extended, if_long
 
 
+@if_long
 class DirectionTests(SynchronousTestCase):
     def test_packets_wait_for_each_other_and_then_for_the_delay(self):
         direction = Direction(delay_seconds=1.0, bytes_per_second=1600)
@@ -22,6 +23,7 @@ class DirectionTests(SynchronousTestCase):
         self.assertEqual(1000, direction.carried_bytes)
 
 
+@if_long
 @extended
 class NetworkTests(SynchronousTestCase):
     def setUp(self):

@@ -7,8 +7,10 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.raft import BATCHES, VOTERS, Cluster, Cost, main, measure, row
+from tests.tiers import if_long
 
 
+@if_long
 class BenchRaftTests(SynchronousTestCase):
     """``make bench-raft``"""
 

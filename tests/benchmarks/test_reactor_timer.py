@@ -6,8 +6,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.harness.reactor_timer import TimedPoller
+from tests.tiers import if_long
 
 
+@if_long
 class TimedPollerTests(SynchronousTestCase):
     """What counts towards a reactor iteration."""
 

@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation import detection_rates
 from tests.simulation.stale_reads import STALE_READS, StaleRead, catches
+from tests.tiers import if_long
 from twistedetcd.server.consensus.readindex import ReadIndex
 
 SECONDS = 6.0
@@ -37,6 +38,7 @@ CAUGHT_ELSEWHERE = {
 }
 
 
+@if_long
 class StaleReadTests(SynchronousTestCase):
     def add_bug(self, name, plant):
         STALE_READS[name] = StaleRead(plant, members=3)

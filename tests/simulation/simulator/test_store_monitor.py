@@ -3,11 +3,13 @@
 from twisted.internet.defer import succeed
 
 from tests.simulation.members import MembershipScenario
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import DefragmentRequest
 from twistedetcd.testing.simulation.ending import check_jobs_end
 from twistedetcd.testing.simulation.housekeeping import check_no_false_damage
 
 
+@if_long
 class StoreRuleTests(MembershipScenario):
     members = 1
     flags = ("--backend-batch-interval=1h", "--checksum-verify-interval=2s")
