@@ -16,7 +16,10 @@ from twistedetcd.mvcc.revision import record_key
 DAMAGE_SECTION = "A running member warns of damage"
 VALUE = b"a value that is easy to find in a file"
 QUOTA_BYTES = 3_000_000
-FREQUENT_CHECKS = {"twistedetcd.server.warning_list.POLL_SECONDS": 0.2}
+FREQUENT_CHECKS = {
+    "twistedetcd.server.warning_list.POLL_SECONDS": 0.2,
+    "twistedetcd.server.warnings.sampling.SAMPLE_SECONDS": 1.0,
+}
 
 
 def overwrite(path, old, new):
