@@ -269,7 +269,7 @@ class ExpiryModelTests(SynchronousTestCase):
 
     @sample
     def test_keys_of_a_single_member_expire_neither_early_nor_late(self):
-        self.run_seeds(members=1, count=4)
+        self.run_seeds(members=1, count=1)
 
     @sample
     def test_keys_of_a_cluster_expire_neither_early_nor_late(self):

@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import our_server, reference_server
 from tests.interop.watch_scripts import Script
+from tests.tiers import LONG
 from twistedetcd.pb.rpc_pb2 import WatchResponse
 
 SCRIPTS: Mapping[str, str] = {
@@ -446,6 +447,8 @@ SCRIPTS: Mapping[str, str] = {
         expect 2
     """,
 }
+SLOW_SCRIPT_NAMES = ("a long history", "a long history of transactions")
+"""Only the long tier runs these, because each makes over a thousand writes."""
 SCRIPTS_MIN = 40
 ETCD_RESPONSE_REVISIONS_MAX = 1000
 
@@ -467,12 +470,13 @@ def end_partial_backlogs_at_their_last_event(responses: list[Any]) -> None:
 class WatchDifferentialTests(SynchronousTestCase):
     def test_watch_scripts_get_the_same_responses_as_from_etcd(self) -> None:
         self.assertGreaterEqual(len(SCRIPTS), SCRIPTS_MIN)
+        scripts = {name: lines for name, lines in SCRIPTS.items() if LONG or name not in SLOW_SCRIPT_NAMES}
         theirs, ours = reference_server(self.mktemp()), our_server(self.mktemp())
         self.addCleanup(theirs.clean_up)
         self.addCleanup(ours.clean_up)
         theirs.start("--unsafe-no-fsync")
         ours.start("--unsafe-no-fsync")
-        for number, (name, lines) in enumerate(SCRIPTS.items()):
+        for number, (name, lines) in enumerate(scripts.items()):
             prefix = b"%d/" % number
             with ThreadPoolExecutor() as threads:
                 running = [threads.submit(Script(server, prefix).run, lines) for server in (theirs, ours)]
