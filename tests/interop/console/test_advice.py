@@ -13,11 +13,11 @@ from twistedetcd.errors import NoSpaceError
 QUOTA_BYTES = 4_000_000
 
 
+@if_long
 class StoppedPlanTests(WriteSteps, SingleMemberCase):
     def test_each_way_out_of_a_stopped_plan_does_what_it_says(self):
         self.run_at(WIDE)
 
-    @if_long
     def test_each_way_out_of_a_stopped_plan_does_what_it_says_on_a_phone(self):
         self.run_at(NARROW)
 
@@ -83,7 +83,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.press("Close")
         self.assertEqual({}, self.read("/held/"))
 
-    @if_long
     def test_held_transaction_that_can_no_longer_succeed_causes_no_warning(self):
         self.fill("/changed/", 2)
         revision = self.transact()
@@ -102,7 +101,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
     def run_and_confirm(self, command):
         self.run_command(self.run_command(command).splitlines()[-1])
 
-    @if_long
     def test_undo_all_after_the_command_names_the_keys_that_stay_or_can_return(self):
         request, command = self.stop_revert("/both/")
         self.expect_dialog("Undo all may leave keys that the command writes")
@@ -117,7 +115,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.expect_dialog("Reverted 128 keys")
         self.assertEqual(144, len(self.read("/both/")))
 
-    @if_long
     def test_undo_all_after_the_command_and_finish_names_the_keys_that_stay(self):
         _, command = self.stop_revert("/finished/")
         self.run_and_confirm(command)
@@ -127,7 +124,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.expect_dialog("Reverted 256 keys", "144 keys not undone")
         self.assertEqual(144, len(self.read("/finished/")))
 
-    @if_long
     def test_command_says_that_it_restores_a_deleted_key_after_a_compaction(self):
         _, command = self.stop_revert("/gone/")
         self.expect_dialog("After a compaction, however, it restores keys that they have deleted")
@@ -138,7 +134,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         self.run_and_confirm(command)
         self.assertIn(b"/gone/390", self.read("/gone/"))
 
-    @if_long
     def test_command_names_the_next_step_on_a_cluster_with_a_lower_revision(self):
         _, command = self.stop_revert("/lower/")
         restored = Members(self.mktemp(), ["m1"], tls=False)
@@ -150,7 +145,6 @@ class StoppedPlanTests(WriteSteps, SingleMemberCase):
         with sync.connect(self.endpoint) as client:
             self.assertEqual(272, client.range(*prefix("/lower/")).count)
 
-    @if_long
     def test_undo_all_survives_compactions_between_its_reads(self):
         def compact(route):
             self.client.compact(self.client.put("/other", ""))

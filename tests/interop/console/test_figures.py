@@ -103,6 +103,7 @@ class FollowerCase(BrowserCase):
         return self.server.endpoint
 
 
+@if_long
 class OutageTests(FollowerCase):
     def enable_auth(self):
         with sync.connect(self.server.endpoint) as client:
@@ -141,7 +142,6 @@ class OutageTests(FollowerCase):
         expect(self.rows).to_have_count(20)
         self.assertEqual([], self.problems)
 
-    @if_long
     def test_login_without_a_quorum_names_the_cause_and_the_next_step(self):
         self.enable_auth()
         self.visit("keys")
@@ -155,7 +155,6 @@ class OutageTests(FollowerCase):
         self.screenshot("login-without-quorum")
         self.assertEqual([], self.problems)
 
-    @if_long
     def test_warning_follows_the_second_stopped_member(self):
         warnings = self.page.get_by_role("region", name="Warnings")
         self.visit("cluster")

@@ -5,12 +5,13 @@ import subprocess
 
 from tests.interop.console.case import PHONE, SingleMemberCase, expect, grant_lease
 from tests.interop.servers import script
-from tests.tiers import LONG
+from tests.tiers import LONG, if_long
 from twistedetcd.client.txn import delete, put
 
 PROXY_PAGE = "<html><head><title>Bad</title></head><body><h1>Bad Gateway</h1></body></html>"
 
 
+@if_long
 class NavigationTests(SingleMemberCase):
     def test_no_view_is_a_dead_end_on_a_desktop_or_phone(self):
         self.lease_ids = [grant_lease(self.members["m1"], 600, 0xAB00 + number) for number in range(25)]

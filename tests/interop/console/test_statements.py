@@ -23,6 +23,7 @@ class StatementCase(WriteSteps, SingleMemberCase):
         expect(self.dialog.locator(".notice.good")).to_have_count(0)
 
 
+@if_long
 class ScreenTests(StatementCase):
     def scenarios(self):
         return (
@@ -39,11 +40,9 @@ class ScreenTests(StatementCase):
     def test_screen_follows_the_state(self):
         self.run_at(WIDE, *self.scenarios())
 
-    @if_long
     def test_screen_follows_the_state_on_a_phone(self):
         self.run_at(NARROW, *self.scenarios())
 
-    @if_long
     def test_warning_goes_even_if_its_command_is_selected(self):
         for viewport in (WIDE, NARROW):
             self.run_at(viewport, self.selected_warning)
@@ -194,6 +193,7 @@ class ScreenTests(StatementCase):
         expect(self.rows).to_have_text(["a"])
 
 
+@if_long
 class OutcomeTests(StatementCase):
     def scenarios(self):
         return self.writes_during_the_run, self.late_transaction, self.recreated_keys
@@ -201,7 +201,6 @@ class OutcomeTests(StatementCase):
     def test_outcome_covers_the_whole_run(self):
         self.run_at(WIDE, *self.scenarios())
 
-    @if_long
     def test_outcome_covers_the_whole_run_on_a_phone(self):
         self.run_at(NARROW, *self.scenarios())
 
@@ -268,7 +267,6 @@ class OutcomeTests(StatementCase):
         self.assertLess(sum(url.endswith("/inspect/changes") for url in requests), 20)
         self.press("Close")
 
-    @if_long
     def test_undo_is_previewed_after_many_transactions_that_span_its_prefix(self):
         """A list of the keys that each of these transactions may have put would exhaust the tab's memory."""
 
@@ -288,7 +286,6 @@ class OutcomeTests(StatementCase):
         self.history_row(mistake).get_by_role("button", name="Undo").click()
         self.expect_dialog("4,000 to restore")
 
-    @if_long
     def test_key_that_was_deleted_again_is_skipped_even_if_its_put_was_compacted(self):
         self.fill("/again/", 120)
         mistake = self.transact(delete(*prefix("/again/")))

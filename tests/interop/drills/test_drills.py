@@ -11,7 +11,7 @@ from tests.interop.drills.loads import BURST, READS, SMALL
 from tests.interop.drills.rule import FOLLOWER, LEADER, Call, Interval, MayFail, needless_failures
 from tests.tiers import if_long, quick
 
-EXTENDED_DISTURBANCES = "new-user", "defragmentation", "restart-follower"
+EXTENDED_DISTURBANCES = ("restart-follower",)
 
 
 @quick

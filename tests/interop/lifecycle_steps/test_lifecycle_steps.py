@@ -48,5 +48,6 @@ class LifecycleStepTests(SynchronousTestCase):
     def test_leader(self):
         self.check("leader")
 
+    @if_long
     def test_follower(self):
         self.check("follower")

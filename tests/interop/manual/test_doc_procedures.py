@@ -238,13 +238,18 @@ class ProcedureTests(ShellCase):
         self.check(
             [
                 save("test_mine.py", suite),
-                *quiet(*(f"{one} | grep 'PASSED (.*successes=[1-9]'" for one in commands)),
+                *quiet(f"{commands[0]} | grep 'PASSED (.*successes=[1-9]'"),
                 *quiet("trial tests.raft.test_values | grep 'PASSED (successes=[1-9]'"),
                 *quiet(
                     f"pytest -p no:cacheprovider --basetemp=temp '{DOCS.parent}/tests/raft/test_vectors.py'"
                 ),
             ]
         )
+
+    @if_long
+    def test_readme_checks_an_installation_with_trial(self) -> None:
+        [command] = readme_commands("trial ")
+        self.check(quiet(f"{command} | grep 'PASSED (.*successes=[1-9]'"))
 
     def test_tests_that_the_readme_saves_in_the_checkout_pass_make_check(self) -> None:
         tests = [one for one in programs("../README.md") if "BackendKit" in one or "def test_" in one]

@@ -155,6 +155,7 @@ class RolledBackDisks(Operator):
         for command in commands:
             self.run_command(f"{command} --yes" if " revert " in command else command)
 
+    @if_long
     def test_majority_is_kept_and_gets_the_keys_of_a_member_that_was_hours_ahead(self):
         self.roll_back_the_majority(lost_revisions=20_000)
         last_commands = self.save_and_compare_both_sides()

@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.servers import ENVIRONMENT, QUICK_START, Server, free_ports, reference_etcd, script
 from tests.protocols.tls.comparison.building import integer
 from tests.protocols.tls.comparison.cases import ANY_USAGE, BASE, ENCIPHERMENT, authority_id, usages
+from tests.tiers import if_long
 
 UNUSUAL = BASE.changed("leaf", key_type="RSA2048", ku=ENCIPHERMENT, eku=usages(ANY_USAGE))
 """Python's `ssl` module rejects this chain, and we accept it."""
@@ -71,6 +72,7 @@ class CertificateCheckTests(SynchronousTestCase):
         output = self.check(peer=OTHER_CA.changed("leaf", key_type="RSA1024"))
         self.assertRegex(output, f"{REJECTED}peer certificate .* key is too small")
 
+    @if_long
     def test_what_cannot_be_seen_is_named_and_does_not_fail(self):
         for warning, arguments in {
             "the CA of the peer certificate": {"peer": OTHER_CA},
