@@ -44,9 +44,11 @@ class RetryMixin:
     Attributes:
         attempts: The row increases this at each attempt of its loop.
         attempts_per_minute_max: The highest rate once every backoff has reached its maximum.
+        measured_attempts: How many attempts to measure.  It must be well above `COUNT_GROWTH_MAX`.
     """
 
     attempts = 0
+    measured_attempts = ATTEMPTS
     attempts_per_minute_max = 130  # two a second, with jitter
 
     def count_calls(self, owner, name):
@@ -101,7 +103,7 @@ class RetryMixin:
             began_at, resources = self.clock.seconds(), self._count_resources()
             bytes_before = _measure_heap(tracemalloc)
             attempts_before = self.attempts
-            self._run_attempts(ATTEMPTS)
+            self._run_attempts(self.measured_attempts)
             per_minute = 60 * (self.attempts - attempts_before) / (self.clock.seconds() - began_at)
             bytes_after = _measure_heap(tracemalloc)
             for _ in range(SETTLING_STEPS):
@@ -112,8 +114,9 @@ class RetryMixin:
 
         growth = self._count_resources() - resources
         problems = [f"{count} more {name}" for name, count in growth.items() if count > COUNT_GROWTH_MAX]
-        if bytes_after - bytes_before > GROWTH_BYTES_MAX + ATTEMPTS * library_bytes_per_attempt:
-            problems.append(f"{(bytes_after - bytes_before) // ATTEMPTS} more bytes after each attempt")
+        growth_bytes = bytes_after - bytes_before
+        if growth_bytes > GROWTH_BYTES_MAX + self.measured_attempts * library_bytes_per_attempt:
+            problems.append(f"{growth_bytes // self.measured_attempts} more bytes after each attempt")
         if per_minute > self.attempts_per_minute_max:
             problems.append(f"{per_minute:.0f} attempts per minute")
         if not library_bytes_per_attempt:
