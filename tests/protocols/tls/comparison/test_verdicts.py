@@ -73,6 +73,15 @@ class VerdictTests(SynchronousTestCase):
         self.assertEqual([], self.flushWarnings())
         return found
 
+    def disagreements_in_rotation(self, titles, roles):
+        """Try each chain in one of the roles, which take turns.  The long tier tries each in all of them."""
+        if LONG:
+            return self.disagreements(titles, roles)
+        found = []
+        for index, role in enumerate(roles):
+            found += self.disagreements(titles[index :: len(roles)], role)
+        return found
+
     def test_other_libraries_may_reject_only_what_etcd_rejects(self):
         self.assertEqual({"warned"}, allowed_outcomes("any", False, True, is_exact=True))
         self.assertEqual({"warned", "rejected"}, allowed_outcomes("any", False, True, is_exact=False))
@@ -88,12 +97,13 @@ class VerdictTests(SynchronousTestCase):
 
     @extended
     def test_verdicts_follow_the_record_in_every_role(self):
-        self.assertEqual([], self.disagreements([one for one in all_cases() if " + " not in one], ROLES))
+        titles = [title for title in all_cases() if " + " not in title]
+        self.assertEqual([], self.disagreements_in_rotation(titles, ROLES))
 
     @extended
     def test_overruling_one_error_of_a_library_hides_no_other(self):
         combined = [title for title in all_cases() if " + " in title]
-        self.assertEqual([], self.disagreements(combined, ROLES if LONG else "Cc"))
+        self.assertEqual([], self.disagreements_in_rotation(combined, ROLES if LONG else "Cc"))
 
     @extended
     def test_verdicts_are_the_same_without_the_private_pyopenssl_api(self):
