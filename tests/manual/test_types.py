@@ -11,7 +11,7 @@ from textwrap import indent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.manual import programs
-from tests.tiers import extended, if_long
+from tests.tiers import if_long
 
 ROOT = Path(__file__).parents[2]
 MISSPELT = """\
@@ -59,7 +59,7 @@ async def visit(client: EtcdClient, contract: IEtcdClient, asyncio_client: aio.C
 
 
 class ExampleFileTests(SynchronousTestCase):
-    @extended
+    @if_long
     def test_mypy_accepts_the_example_files_with_the_installed_package(self):
         """It runs with the zope plugin, without which Twisted's own resources fail the check."""
         home = Path(self.mktemp()).absolute()

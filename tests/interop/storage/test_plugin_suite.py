@@ -20,8 +20,8 @@ class ExampleTests(EXAMPLES.ClusterTests):
         install_plugins(self)
 
     @if_long
-    def test_member_joins_and_leaves(self):
-        super().test_member_joins_and_leaves()
+    def test_members_agree_and_lose_nothing(self):
+        super().test_members_agree_and_lose_nothing()
 
 
 @if_long

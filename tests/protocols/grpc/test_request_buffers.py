@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import data, message
 from tests.protocols.grpc.crowd import MESSAGE_BYTES_MAX, MIB, STREAM, WAIT, WRITE, CrowdCase
-from tests.tiers import extended
+from tests.tiers import extended, if_long
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import request_buffers
 from twistedetcd.protocols.grpc.request_buffers import UnfinishedMessage, rejection_rank
@@ -15,6 +15,7 @@ from twistedetcd.protocols.http2.framing import FRAME_BYTES_MAX, REQUEST_WINDOW_
 
 @extended
 class RealSizeTests(CrowdCase):
+    @if_long
     def test_a_thousand_of_the_largest_messages_are_served_although_the_network_pauses(self):
         callers = [self.crowd.call(MESSAGE_BYTES_MAX) for _ in range(1000)]
         for _ in range(5):
