@@ -115,6 +115,7 @@ class SingleMember(DamagedMember):
         self.follow("Restoring a snapshot file")
         self.assert_is_repaired()
 
+    @if_long
     def test_export_after_a_clean_stop_has_every_write_with_users_and_leases(self):
         self.start_cluster(["m1"], "--backend-batch-interval=1h")
         self.run_command("twistedetcdctl user add alice:secret")

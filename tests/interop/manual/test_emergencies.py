@@ -355,6 +355,7 @@ class Emergencies:
             eventually(is_writable, "writes")
 
 
+@if_long
 class StaticUnixTransportAndPartsTests(Emergencies, ClusterCase):
     storage, plugins, has_unix_peers = PARTS_STORAGE, (APPLIER,), True
 

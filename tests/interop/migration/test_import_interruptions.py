@@ -156,6 +156,7 @@ class SingleMemberTests(ImportCase):
     def setUp(self):
         self.start_source(*QUICK_START, names=["m1"])
 
+    @if_long
     def test_ended_input_fails_before_the_download_but_a_piped_line_cuts_over(self):
         self.start_import(stdin=subprocess.DEVNULL)
         self.assertIn("pass --yes", self.finish())

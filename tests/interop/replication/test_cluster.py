@@ -30,6 +30,7 @@ class FaultTests(ClusterCase):
         members.start(*set(members.servers) - set(members.live))
         self.assertEqual(1, len(set(members.hashes().values())))
 
+    @if_long
     def test_killed_and_restarted_members_lose_no_acknowledged_write(self) -> None:
         members = self.create_cluster(flags=[*FAST_ELECTIONS, *SNAPSHOTS])
         members.start()

@@ -127,6 +127,7 @@ class FailedMemberMixin:
         self.assertIsNone(self.cluster[self.victim].process.poll())
 
 
+@if_long
 class OpenPortTests(FailedMemberMixin, SynchronousTestCase):
     program = (*APPLICATION, WITH_PAGE)
 

@@ -5,7 +5,7 @@ from collections import Counter
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.members import MembershipScenario, is_message
-from tests.tiers import extended, quick
+from tests.tiers import LONG, extended, quick
 from twistedetcd.pb.rpc_pb2 import MoveLeaderRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus import window
@@ -180,7 +180,7 @@ class LeadershipTransferTests(MembershipScenario):
 class TinyWindowTests(SynchronousTestCase):
     def test_guarantees_hold_through_faults_when_most_writes_wait_and_the_window_ends_empty(self):
         self.patch(window, "WINDOW_BYTES", 100)
-        for seed in 1, 2, 3:
+        for seed in (1, 2, 3) if LONG else (1,):
             simulation = Simulation(seed)
             result = simulation.run(20.0)
             self.assertEqual(([], []), (result.problems, result.violations), f"seed {seed}")

@@ -3,9 +3,11 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.compare import ROOT, first_difference, transcript_of
+from tests.tiers import if_long
 
 
 class CompareTests(SynchronousTestCase):
+    @if_long
     def test_seed_gives_the_same_calls_packets_and_log_events_in_each_process(self):
         first, second = (transcript_of(ROOT, ["--seed=1", "--seconds=1"]) for _ in range(2))
         self.assertEqual("", first_difference(first, second))

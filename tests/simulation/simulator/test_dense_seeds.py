@@ -26,6 +26,7 @@ class DenseSeedTests(SynchronousTestCase):
         self.assertTrue(result.passed, f"{simulate.describe(result)}\nagain with: {again}")
         return result.overlaps
 
+    @if_long
     def test_three_members_keep_their_guarantees_while_the_frequent_jobs_all_meet(self):
         overlaps = self.check(1) + self.check(2) + self.check(3)
         frequent_pairs = [pair for pair in JOB_PAIRS if not pair & {Job.INSTALLATION, Job.STOP}]

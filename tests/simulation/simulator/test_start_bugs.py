@@ -4,6 +4,7 @@ from collections import Counter
 
 from tests.simulation.auto_scenario import AutoScenario
 from tests.simulation.start_bugs import START_BUGS
+from tests.tiers import if_long
 from twistedetcd.testing.simulation.auto.discarded_writes import DiscardedWriteCheck
 from twistedetcd.testing.simulation.auto.forks import restore, take_backup
 from twistedetcd.testing.simulation.caller import Record
@@ -37,12 +38,15 @@ class OldSeedsBesideRestoredSeedTests(AutoScenario):
     def test_every_call_ends_and_no_acknowledged_put_is_lost(self):
         self.assertEqual([], self.find_problems())
 
+    @if_long
     def test_calls_that_are_held_without_a_deadline_are_detected(self):
         self.assert_detected("hold-calls")
         self.assertTrue(self.flushLoggedErrors(AttributeError), "a put was applied, and got no response")
 
+    @if_long
     def test_write_to_the_old_store_is_detected(self):
         self.assert_detected("write-to-old-store")
 
+    @if_long
     def test_watch_that_reaches_a_member_without_a_leader_is_detected(self):
         self.assert_detected("refused-watch")
