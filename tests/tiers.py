@@ -41,7 +41,11 @@ sample = Tier("sample", "make test-extended")
 extended = Tier("extended", "make test-extended")
 """Needs more than the ``dev`` extra, or more CPU time than a quick test may use."""
 long = Tier("long", "make test-long")
-"""Takes more than about ten seconds.  Mark these with `if_long`, so that every runner omits them."""
+"""
+Takes more than about ten seconds, or tests a tool and not the product.
+
+Mark these with `if_long`, so that every runner omits them.
+"""
 deploy = Tier("deploy", "make test-deploy")
 """Starts systemd, Docker or a kubelet."""
 
