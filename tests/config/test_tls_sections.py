@@ -51,6 +51,10 @@ class SectionTests(SynchronousTestCase):
         ):
             self.assertIn("is an unknown key", "".join(parsed(file=text).warnings))
 
+    def test_misplaced_restriction_is_refused_although_another_section_uses_its_value(self) -> None:
+        text = f"{HTTPS}{CLIENT}: {{{KEY_PAIR}}}\ntrusted-ca-file: &ca ca\n{PEER}: {{trusted-ca-file: *ca}}"
+        self.assertIn(f"trusted-ca-file in the section {CLIENT}", self.refusal(text))
+
     def test_ca_does_not_put_client_cert_auth_in_force_without_a_tls_url(self) -> None:
         self.assertIn(CLIENT, self.refusal(f"{CLIENT}: {{{WITH_CA}}}\nclient-cert-auth: true"))
 
