@@ -47,6 +47,8 @@ class EmptyBesideBackupTests(ServiceCase):
             await deferLater(reactor, 0.02)
         await etcd.stopService()
         shutil.rmtree(self.directory)
+        for volume in ("snap", "wal"):
+            Path(self.directory, "member", volume, "lost+found").mkdir(parents=True)
         for address in ("127.0.0.1", "127.0.0.2"):
             etcd = build(address, self.target)
             with self.assertRaisesRegex(MemberError, "has a backup.*add --restore-if-empty.*new --backup-to"):
