@@ -22,7 +22,7 @@ def simulated_secrets(path: str) -> list[str]:
 
 
 def load_simulated_keys(path: str, flag: str = "") -> BackupKeys | None:
-    """Like `twistedetcd.backup.targets.load_keys`."""
+    """Like `twistedetcd.backup.encryption.loading.load_keys`."""
     if not path:
         return None
     from twistedetcd.backup.encryption.keys import BackupKeys  # The other simulations do not need pyrage.
