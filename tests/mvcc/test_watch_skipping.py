@@ -10,11 +10,12 @@ from tests.mvcc.model import in_range
 from tests.mvcc.stores import Stack, run, write_random_history
 from tests.mvcc.watch_harness import Receiver, WatchedStack, parse_events
 from tests.tiers import LONG
+from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc import catchup, index, store, txn, watch
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.mvcc.revision import main_revision_of, user_key_of
 from twistedetcd.mvcc.store import Store
-from twistedetcd.mvcc.watch_index import IWatchReceiver, Watch
+from twistedetcd.mvcc.watch_index import Watch
 
 SEEDS = range(200 if LONG else 4)
 STEPS = 1000

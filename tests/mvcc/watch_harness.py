@@ -6,9 +6,10 @@ from typing import Any
 from zope.interface import implementer
 
 from tests.mvcc.stores import SLICES_MAX, Stack
+from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Batch
 from twistedetcd.mvcc.watch import Watches
-from twistedetcd.mvcc.watch_index import IWatchReceiver, Watch
+from twistedetcd.mvcc.watch_index import Watch
 from twistedetcd.pb.kv_pb2 import Event
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from zope.interface import implementer
 
-from twistedetcd.mvcc.watch_index import IWatchReceiver
+from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.testing.checks import Change, Witness
 from twistedetcd.testing.simulation.process import MemberProcess
