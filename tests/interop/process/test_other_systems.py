@@ -22,6 +22,7 @@ for module, names in {
     for name in names.split():
         if hasattr(module, name):
             delattr(module, name)
+os.process_cpu_count = os.cpu_count  # as the module defines it without sched_getaffinity
 
 from twisted.internet import selectreactor
 selectreactor.install()
