@@ -124,7 +124,11 @@ class StaleSurvivorTests(StaleSurvivor, ClusterCase):
         for name in (SURVIVOR, *OTHERS):
             self.members.kill(name)
             shutil.rmtree(self.members[name].data)
+        # Members that find their own backup refuse to start empty.
+        unmounted = self.target.rename(self.scratch / "unmounted")
+        self.target.mkdir()
         self.members.start()
+        shutil.copytree(unmounted, self.target, dirs_exist_ok=True)
         for server in self.members.servers.values():
             wait_for_log(server, "saved backup snapshot")
         received = self.write(SURVIVOR)
