@@ -172,8 +172,7 @@ async def _du_command(invocation: Invocation) -> None:
 
 
 async def _top_command(invocation: Invocation) -> None:
-    if invocation.positionals:
-        raise bad_arguments_error("top takes no arguments")
+    invocation.require_arguments(0, "top takes no arguments")
     client = await connect_inspection_client(invocation)
     while True:
         sample = await client.top()

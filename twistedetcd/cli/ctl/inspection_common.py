@@ -71,9 +71,8 @@ async def connect_inspection_client(invocation: Invocation) -> InspectionClient:
 
 def parse_key_range(invocation: Invocation) -> tuple[bytes, bytes | None]:
     """Return the range that the only argument and ``--prefix`` select."""
-    if len(invocation.positionals) != 1:
-        raise bad_arguments_error('expected one key; use "" --prefix for all keys')
-    key = os.fsencode(invocation.positionals[0])
+    [word] = invocation.require_arguments(1, 'expected one key; use "" --prefix for all keys')
+    key = os.fsencode(word)
     return prefix(key) if invocation.flags["prefix"] else (key, None)
 
 

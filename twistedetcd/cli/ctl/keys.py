@@ -206,10 +206,9 @@ def delete_response_lines(response: Any, display: ResponsePrinter) -> Iterator[s
 
 
 async def _compact_command(ctl: Invocation) -> None:
-    if len(ctl.positionals) != 1:
-        raise bad_arguments_error("compaction command needs 1 argument")
+    [word] = ctl.require_arguments(1, "compaction command needs 1 argument")
     try:
-        revision = parse_int(ctl.positionals[0])
+        revision = parse_int(word)
     except ValueError as error:
         raise CommandError(str(error)) from error
     await ctl.call("KV/Compact", CompactionRequest(revision=revision, physical=ctl.flags["physical"]))

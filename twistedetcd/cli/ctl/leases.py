@@ -22,14 +22,8 @@ from twistedetcd.pb.rpc_pb2 import (
 RENEWAL_RETRY_DELAY_SECONDS = 0.5
 
 
-def _require_single_argument(ctl: Invocation, error_message: str) -> str:
-    """Return the command's only argument, or fail with the message ``error_message``."""
-    if len(ctl.positionals) != 1:
-        raise bad_arguments_error(error_message)
-    return ctl.positionals[0]
-
-
-def _parse_lease_id(word: str) -> int:
+def _parse_lease_id(ctl: Invocation, usage_message: str) -> int:
+    [word] = ctl.require_arguments(1, usage_message)
     try:
         return parse_int(word, 16)
     except ValueError as error:
@@ -37,7 +31,7 @@ def _parse_lease_id(word: str) -> int:
 
 
 async def _grant_lease(ctl: Invocation) -> None:
-    word = _require_single_argument(ctl, "lease grant command needs TTL argument")
+    [word] = ctl.require_arguments(1, "lease grant command needs TTL argument")
     try:
         ttl = parse_int(word)
     except ValueError as error:
@@ -49,16 +43,14 @@ async def _grant_lease(ctl: Invocation) -> None:
 
 
 async def _revoke_lease(ctl: Invocation) -> None:
-    lease = _parse_lease_id(_require_single_argument(ctl, "lease revoke command needs 1 argument"))
+    lease = _parse_lease_id(ctl, "lease revoke command needs 1 argument")
     request = LeaseRevokeRequest(ID=lease)
     response = await ctl.call("Lease/LeaseRevoke", request, error_template="failed to revoke lease ({})")
     ctl.display.print_response(response, f"lease {lease:016x} revoked")
 
 
 async def _show_time_to_live(ctl: Invocation) -> None:
-    lease = _parse_lease_id(
-        _require_single_argument(ctl, "lease timetolive command needs lease ID as argument")
-    )
+    lease = _parse_lease_id(ctl, "lease timetolive command needs lease ID as argument")
     keys = ctl.flags["keys"]
     request = LeaseTimeToLiveRequest(ID=lease, keys=keys)
     response = await ctl.call("Lease/LeaseTimeToLive", request, EXIT_BAD_CONNECTION)
@@ -102,9 +94,7 @@ async def _renew_lease_once(
 
 
 async def _keep_lease_alive(ctl: Invocation) -> None:
-    lease = _parse_lease_id(
-        _require_single_argument(ctl, "lease keep-alive command needs lease ID as argument")
-    )
+    lease = _parse_lease_id(ctl, "lease keep-alive command needs lease ID as argument")
     clock = ctl.runtime.reactor
     deadline = clock.seconds() + ctl.global_flag_values["command-timeout"]
     timeout_seconds = None

@@ -40,15 +40,13 @@ def _alarm_lines(alarms: Iterable[Any]) -> Iterator[str]:
 
 
 async def _list_alarms(ctl: Invocation) -> None:
-    if ctl.positionals:
-        raise bad_arguments_error("alarm list command accepts no arguments")
+    ctl.require_arguments(0, "alarm list command accepts no arguments")
     response = await ctl.call("Maintenance/Alarm", AlarmRequest())
     ctl.display.print_response(response, _alarm_lines(response.alarms))
 
 
 async def _disarm_alarms(ctl: Invocation) -> None:
-    if ctl.positionals:
-        raise bad_arguments_error("alarm disarm command accepts no arguments")
+    ctl.require_arguments(0, "alarm disarm command accepts no arguments")
     active = await ctl.call("Maintenance/Alarm", AlarmRequest())
     disarmed = AlarmResponse()
     for alarm in active.alarms:
@@ -79,9 +77,7 @@ def _make_downgrade_command(action: str) -> Callable[[Invocation], Coroutine[Any
 
 
 async def _save_snapshot(ctl: Invocation) -> None:
-    if len(ctl.positionals) != 1:
-        raise bad_arguments_error("snapshot save expects one argument <filename>")
-    [path] = ctl.positionals
+    [path] = ctl.require_arguments(1, "snapshot save expects one argument <filename>")
     endpoints = await ctl.endpoints()
     if len(endpoints) != 1:
         detail = f"not multiple [{' '.join(endpoints)}]"

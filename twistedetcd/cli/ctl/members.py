@@ -124,10 +124,9 @@ async def _promote_learner(ctl: Invocation) -> None:
 
 
 async def _move_leader(ctl: Invocation) -> None:
-    if len(ctl.positionals) != 1:
-        raise bad_arguments_error("move-leader command needs 1 argument")
+    [word] = ctl.require_arguments(1, "move-leader command needs 1 argument")
     try:
-        target = parse_int(ctl.positionals[0], 16, UINT64_RANGE)
+        target = parse_int(word, 16, UINT64_RANGE)
     except ValueError as error:
         raise bad_arguments_error(str(error)) from error
     endpoints = await ctl.endpoints()

@@ -17,27 +17,20 @@ OPEN_RANGE_END = b"\0"
 _PERMISSION_TYPES = {"READ": Permission.READ, "WRITE": Permission.WRITE, "READWRITE": Permission.READWRITE}
 
 
-def _require_role_name(ctl: Invocation, command: str) -> str:
-    """Return the role name, which must be the command's only argument."""
-    if len(ctl.positionals) != 1:
-        raise bad_arguments_error(f"role {command} command requires role name as its argument")
-    return ctl.positionals[0]
-
-
 async def _add_role(ctl: Invocation) -> None:
-    role = _require_role_name(ctl, "add")
+    [role] = ctl.require_arguments(1, "role add command requires role name as its argument")
     response = await ctl.call("Auth/RoleAdd", rpc.AuthRoleAddRequest(name=role))
     ctl.display.print_response(response, f"Role {role} created")
 
 
 async def _delete_role(ctl: Invocation) -> None:
-    role = _require_role_name(ctl, "delete")
+    [role] = ctl.require_arguments(1, "role delete command requires role name as its argument")
     response = await ctl.call("Auth/RoleDelete", rpc.AuthRoleDeleteRequest(role=role))
     ctl.display.print_response(response, f"Role {role} deleted")
 
 
 async def _show_role(ctl: Invocation) -> None:
-    role = _require_role_name(ctl, "get")
+    [role] = ctl.require_arguments(1, "role get command requires role name as its argument")
     response = await ctl.call("Auth/RoleGet", rpc.AuthRoleGetRequest(role=role))
     ctl.display.print_response(response, role_permission_lines(role, response))
 
@@ -65,8 +58,7 @@ def _format_key_range(permission: Any) -> str:
 
 
 async def _list_roles(ctl: Invocation) -> None:
-    if ctl.positionals:
-        raise bad_arguments_error("role list command requires no arguments")
+    ctl.require_arguments(0, "role list command requires no arguments")
     response = await ctl.call("Auth/RoleList", rpc.AuthRoleListRequest())
     ctl.display.print_response(response, response.roles)
 

@@ -145,8 +145,7 @@ def _read_until_blank_line() -> Iterator[str]:
 
 
 async def _txn_command(ctl: Invocation) -> None:
-    if ctl.positionals:
-        raise bad_arguments_error("txn command does not accept argument")
+    ctl.require_arguments(0, "txn command does not accept argument")
 
     def prompt_if_interactive(title: str) -> None:
         if ctl.flags["interactive"]:

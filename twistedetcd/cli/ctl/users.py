@@ -10,14 +10,8 @@ from twistedetcd.errors import RootRoleNotExistError
 from twistedetcd.pb import rpc_pb2 as rpc
 
 
-def _require_argument_count(ctl: Invocation, count: int, error_message: str) -> list[str]:
-    if len(ctl.positionals) != count:
-        raise bad_arguments_error(error_message)
-    return list(ctl.positionals)
-
-
 async def _add_user(ctl: Invocation) -> None:
-    [name] = _require_argument_count(ctl, 1, "user add command requires user name as its argument")
+    [name] = ctl.require_arguments(1, "user add command requires user name as its argument")
     password, flags = "", ctl.flags
     if not flags["no-password"]:
         password = flags["new-user-password"]
@@ -37,13 +31,13 @@ async def _add_user(ctl: Invocation) -> None:
 
 
 async def _delete_user(ctl: Invocation) -> None:
-    [name] = _require_argument_count(ctl, 1, "user delete command requires user name as its argument")
+    [name] = ctl.require_arguments(1, "user delete command requires user name as its argument")
     response = await ctl.call("Auth/UserDelete", rpc.AuthUserDeleteRequest(name=name))
     ctl.display.print_response(response, f"User {name} deleted")
 
 
 async def _show_user(ctl: Invocation) -> None:
-    [name] = _require_argument_count(ctl, 1, "user get command requires user name as its argument")
+    [name] = ctl.require_arguments(1, "user get command requires user name as its argument")
     response = await ctl.call("Auth/UserGet", rpc.AuthUserGetRequest(name=name))
     if not ctl.flags["detail"]:
         ctl.display.print_response(response, [f"User: {name}", " ".join(["Roles:", *response.roles])])
@@ -56,13 +50,13 @@ async def _show_user(ctl: Invocation) -> None:
 
 
 async def _list_users(ctl: Invocation) -> None:
-    _require_argument_count(ctl, 0, "user list command requires no arguments")
+    ctl.require_arguments(0, "user list command requires no arguments")
     response = await ctl.call("Auth/UserList", rpc.AuthUserListRequest())
     ctl.display.print_response(response, response.users)
 
 
 async def _change_password(ctl: Invocation) -> None:
-    [name] = _require_argument_count(ctl, 1, "user passwd command requires user name as its argument")
+    [name] = ctl.require_arguments(1, "user passwd command requires user name as its argument")
     password = ask_new_password(name, ctl.output) if ctl.flags["interactive"] else read_word_from_stdin()
     request = rpc.AuthUserChangePasswordRequest(name=name, password=password)
     ctl.display.print_response(await ctl.call("Auth/UserChangePassword", request), "Password updated")
@@ -70,20 +64,20 @@ async def _change_password(ctl: Invocation) -> None:
 
 async def _grant_role(ctl: Invocation) -> None:
     error_message = "user grant command requires user name and role name as its argument"
-    name, role = _require_argument_count(ctl, 2, error_message)
+    name, role = ctl.require_arguments(2, error_message)
     response = await ctl.call("Auth/UserGrantRole", rpc.AuthUserGrantRoleRequest(user=name, role=role))
     ctl.display.print_response(response, f"Role {role} is granted to user {name}")
 
 
 async def _revoke_role(ctl: Invocation) -> None:
     error_message = "user revoke-role requires user name and role name as its argument"
-    name, role = _require_argument_count(ctl, 2, error_message)
+    name, role = ctl.require_arguments(2, error_message)
     response = await ctl.call("Auth/UserRevokeRole", rpc.AuthUserRevokeRoleRequest(name=name, role=role))
     ctl.display.print_response(response, f"Role {role} is revoked from user {name}")
 
 
 async def _enable_auth(ctl: Invocation) -> None:
-    _require_argument_count(ctl, 0, "auth enable command does not accept any arguments")
+    ctl.require_arguments(0, "auth enable command does not accept any arguments")
     try:
         await ctl.call("Auth/AuthEnable", rpc.AuthEnableRequest())
     except CommandError as error:
@@ -96,13 +90,13 @@ async def _enable_auth(ctl: Invocation) -> None:
 
 
 async def _disable_auth(ctl: Invocation) -> None:
-    _require_argument_count(ctl, 0, "auth disable command does not accept any arguments")
+    ctl.require_arguments(0, "auth disable command does not accept any arguments")
     await ctl.call("Auth/AuthDisable", rpc.AuthDisableRequest())
     ctl.output.write_lines(["Authentication Disabled"])
 
 
 async def _show_auth_status(ctl: Invocation) -> None:
-    _require_argument_count(ctl, 0, "auth status command does not accept any arguments")
+    ctl.require_arguments(0, "auth status command does not accept any arguments")
     response = await ctl.call("Auth/AuthStatus", rpc.AuthStatusRequest())
     enabled = "true" if response.enabled else "false"
     ctl.display.print_response(
