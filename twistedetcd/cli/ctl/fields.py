@@ -1,6 +1,7 @@
 """The ``fields`` output format: responses as ``"Name" : value`` lines."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 
 from twistedetcd.cli.numbers import quoted
@@ -21,8 +22,10 @@ def format_as_fields(response: Any, is_hex_output: bool) -> Iterable[str] | None
     Returns:
         The lines, or ``None`` if ``etcdctl`` does not support the format for this response type.
     """
-    lines = _FORMATTER_BY_RESPONSE_TYPE.get(type(response))
-    return None if lines is None else lines(response, is_hex_output)
+    format_body = _FORMATTER_BY_RESPONSE_TYPE.get(type(response))
+    if format_body is None:
+        return None
+    return chain(header_field_lines(response.header, is_hex_output), format_body(response, is_hex_output))
 
 
 def format_bool(value: bool) -> str:
@@ -56,12 +59,11 @@ def _key_value_lines(record: Any, is_hex_output: bool, prefix: str = "") -> Iter
     yield f'"{prefix}Lease" : {_format_lease_id(record.lease, is_hex_output)}'
 
 
-def _header_only_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
+def _no_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    return iter(())
 
 
 def _range_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for record in response.kvs:
         yield from _key_value_lines(record, is_hex_output)
     yield f'"More" : {format_bool(response.more)}'
@@ -69,27 +71,23 @@ def _range_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _put_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     if response.HasField("prev_kv"):
         yield from _key_value_lines(response.prev_kv, is_hex_output, "Prev")
 
 
 def _delete_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     yield f'"Deleted" : {response.deleted}'
     for record in response.prev_kvs:
         yield from _key_value_lines(record, is_hex_output, "Prev")
 
 
 def _txn_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     yield f'"Succeeded" : {format_bool(response.succeeded)}'
     for operation in response.responses:
         yield from format_as_fields(getattr(operation, operation.WhichOneof("response")), is_hex_output) or ()
 
 
 def _watch_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for event in response.events:
         yield f'"Type" : {Event.EventType.Name(event.type)}'
         if event.HasField("prev_kv"):
@@ -98,7 +96,6 @@ def _watch_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _lease_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     yield f'"ID" : {_format_lease_id(response.ID, is_hex_output)}'
     yield f'"TTL" : {response.TTL}'
 
@@ -111,13 +108,11 @@ def _time_to_live_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _lease_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for lease in response.leases:
         yield f'"ID" : {_format_lease_id(lease.ID, is_hex_output)}'
 
 
 def _member_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for member in response.members:
         yield f'"ID" : {_format_member_or_cluster_id(member.ID, is_hex_output)}'
         yield f'"Name" : {quoted(member.name)}'
@@ -130,7 +125,6 @@ def _member_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _alarm_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for alarm in response.alarms:
         yield f'"MemberID" : {_format_member_or_cluster_id(alarm.memberID, is_hex_output)}'
         yield f'"AlarmType" : {rpc.AlarmType.Name(alarm.alarm)}'
@@ -138,7 +132,6 @@ def _alarm_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _role_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     for permission in response.perm:
         yield f'"PermType" :  {Permission.Type.Name(permission.permType)}'
         yield f'"Key" : {quoted_bytes(permission.key)}'
@@ -146,7 +139,6 @@ def _role_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
 
 
 def _role_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex_output)
     yield " ".join(['"Roles" :', *map(quoted, response.roles)])
 
 
@@ -157,21 +149,21 @@ _FORMATTER_BY_RESPONSE_TYPE: Mapping[type, Callable[[Any, bool], Iterator[str]]]
     rpc.TxnResponse: _txn_response_lines,
     rpc.WatchResponse: _watch_response_lines,
     rpc.LeaseGrantResponse: _lease_response_lines,
-    rpc.LeaseRevokeResponse: _header_only_response_lines,
+    rpc.LeaseRevokeResponse: _no_lines,
     rpc.LeaseKeepAliveResponse: _lease_response_lines,
     rpc.LeaseTimeToLiveResponse: _time_to_live_lines,
     rpc.LeaseLeasesResponse: _lease_list_lines,
     rpc.MemberListResponse: _member_list_lines,
     rpc.AlarmResponse: _alarm_response_lines,
-    rpc.AuthRoleAddResponse: _header_only_response_lines,
-    rpc.AuthRoleDeleteResponse: _header_only_response_lines,
+    rpc.AuthRoleAddResponse: _no_lines,
+    rpc.AuthRoleDeleteResponse: _no_lines,
     rpc.AuthRoleGetResponse: _role_response_lines,
     rpc.AuthRoleListResponse: _role_list_lines,
-    rpc.AuthRoleGrantPermissionResponse: _header_only_response_lines,
-    rpc.AuthRoleRevokePermissionResponse: _header_only_response_lines,
-    rpc.AuthUserAddResponse: _header_only_response_lines,
-    rpc.AuthUserDeleteResponse: _header_only_response_lines,
-    rpc.AuthUserChangePasswordResponse: _header_only_response_lines,
-    rpc.AuthUserGrantRoleResponse: _header_only_response_lines,
-    rpc.AuthUserRevokeRoleResponse: _header_only_response_lines,
+    rpc.AuthRoleGrantPermissionResponse: _no_lines,
+    rpc.AuthRoleRevokePermissionResponse: _no_lines,
+    rpc.AuthUserAddResponse: _no_lines,
+    rpc.AuthUserDeleteResponse: _no_lines,
+    rpc.AuthUserChangePasswordResponse: _no_lines,
+    rpc.AuthUserGrantRoleResponse: _no_lines,
+    rpc.AuthUserRevokeRoleResponse: _no_lines,
 }
