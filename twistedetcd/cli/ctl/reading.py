@@ -12,17 +12,6 @@ QUOTED_STRING_PATTERN = (
 """A regular expression that matches a Go string literal: no surrogates, nothing above U+10FFFF."""
 _ARGUMENT_TOKEN_PATTERN = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^'"\s]\S*[^'"\s]?)""", re.ASCII)
 _GO_ESCAPE_PATTERN = re.compile(rb"\\([abfnrtv\\\"]|[0-7]{3}|x..|u.{4}|U.{8})", re.DOTALL)
-_SINGLE_CHARACTER_ESCAPES = {
-    b"a": b"\a",
-    b"b": b"\b",
-    b"f": b"\f",
-    b"n": b"\n",
-    b"r": b"\r",
-    b"t": b"\t",
-    b"v": b"\v",
-    b"\\": b"\\",
-    b'"': b'"',
-}
 
 
 def decode_go_string(text: str) -> bytes:
@@ -32,12 +21,9 @@ def decode_go_string(text: str) -> bytes:
 
 
 def _decode_go_escape(match: re.Match[bytes]) -> bytes:
-    escape = match[1]
-    if escape in _SINGLE_CHARACTER_ESCAPES:
-        return _SINGLE_CHARACTER_ESCAPES[escape]
-    if escape[:1] in b"uU":
-        return chr(int(escape[1:], 16)).encode()
-    return bytes([int(escape[1:], 16) if escape[:1] == b"x" else int(escape, 8)])
+    character = match[0].decode("unicode_escape")  # Python has all of Go's escapes.
+    is_code_point = match[1].startswith((b"u", b"U"))  # The other escapes stand for one byte.
+    return character.encode("utf-8" if is_code_point else "latin-1")
 
 
 def trim_space(line: str) -> str:
