@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from itertools import count
 from math import sqrt
 from typing import Any, NamedTuple
@@ -31,16 +31,7 @@ PERF_DURATION_SECONDS = 60
 CLEANUP_TIMEOUT_SECONDS = 30.0
 PASSING_LATENCY_SECONDS_MAX, PASSING_STDDEV_SECONDS_MAX, PASSING_THROUGHPUT_RATIO_MIN = 0.5, 0.1, 0.9
 RESIDENT_MEMORY_METRIC_NAME = "process_resident_memory_bytes"
-_WORKLOAD_ALIASES = {
-    "s": "s",
-    "small": "s",
-    "m": "m",
-    "medium": "m",
-    "l": "l",
-    "large": "l",
-    "xl": "xl",
-    "xLarge": "xl",
-}
+_WORKLOAD_ALIASES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 
 
 class _Workload(NamedTuple):
@@ -102,10 +93,10 @@ class _LoadGenerator:
 
 
 def _workload_from_load_flag(ctl: Invocation, loads: dict[str, _Workload]) -> _Workload:
-    name = ctl.flags["load"]
-    if name not in _WORKLOAD_ALIASES:
+    name = _WORKLOAD_ALIASES.get(ctl.flags["load"], ctl.flags["load"])
+    if name not in loads:
         raise CommandError(f"unknown load option {name}", EXIT_UNSUPPORTED_OPTION)
-    return loads[_WORKLOAD_ALIASES[name]]
+    return loads[name]
 
 
 async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
@@ -118,13 +109,9 @@ async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
         )
 
 
-async def _run_clients_concurrently(clients: int, work: Callable[[], Awaitable[None]]) -> None:
+async def _run_clients_concurrently(clients: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run ``work`` once per client, concurrently, and wait for all to finish."""
-
-    async def run_one_load_client() -> None:
-        await work()
-
-    await gatherResults([Deferred.fromCoroutine(run_one_load_client()) for _ in range(clients)])
+    await gatherResults([Deferred.fromCoroutine(work()) for _ in range(clients)])
 
 
 async def _delete_test_keys(ctl: Invocation, should_compact: bool) -> None:
@@ -156,16 +143,11 @@ async def _check_perf_command(ctl: Invocation) -> None:
     await _require_empty_prefix(ctl, f"'{ctl.program} del --prefix {key_prefix}'")
     puts = _LoadGenerator(ctl, 256, bytes(1024))
     report, numbers, started_at = make_progress_bar(), count(), clock.seconds()
-    is_interrupted = False
-
-    def on_interrupt_signal(_: None) -> None:
-        nonlocal is_interrupted
-        is_interrupted = True
-
-    ctl.runtime.when_interrupted().addCallback(on_interrupt_signal)
+    interrupted = ctl.runtime.when_interrupted()
 
     async def put_at_target_rate() -> None:
-        while not is_interrupted and (due := next(numbers) / load.put_count_or_rate) < PERF_DURATION_SECONDS:
+        rate = load.put_count_or_rate
+        while not interrupted.called and (due := next(numbers) / rate) < PERF_DURATION_SECONDS:
             delay_seconds = started_at + due - clock.seconds()
             if delay_seconds > 0:
                 await ctl.pause(delay_seconds)
@@ -176,7 +158,7 @@ async def _check_perf_command(ctl: Invocation) -> None:
     report(1.0)
     total = clock.seconds() - started_at
     await _delete_test_keys(ctl, ctl.flags["auto-compact"])
-    if is_interrupted:
+    if interrupted.called:
         raise CommandError("interrupted; the test keys were deleted")
     if ctl.flags["auto-defrag"]:
         await _defragment_endpoints(ctl)
