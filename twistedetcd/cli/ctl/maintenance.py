@@ -1,8 +1,9 @@
 """The maintenance commands: ``alarm``, ``downgrade`` and ``snapshot``."""
 
 import os
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from twistedetcd.cli.commands import Command
@@ -25,11 +26,6 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.pb.snapshots import UNCONFIRMED_SNAPSHOT_WARNING, is_unconfirmed
 
-_DOWNGRADE_ACTIONS = {
-    "validate": DowngradeRequest.VALIDATE,
-    "enable": DowngradeRequest.ENABLE,
-    "cancel": DowngradeRequest.CANCEL,
-}
 _SNAPSHOT_ALIGNMENT_BYTES, _SHA256_DIGEST_BYTES = 512, 32
 """A snapshot consists of whole pages followed by their SHA-256 digest."""
 
@@ -56,24 +52,19 @@ async def _disarm_alarms(ctl: Invocation) -> None:
     ctl.display.print_response(disarmed, _alarm_lines(disarmed.alarms))
 
 
-def _make_downgrade_command(action: str) -> Callable[[Invocation], Coroutine[Any, Any, None]]:
-    async def run_downgrade_action(ctl: Invocation) -> None:
-        version = ""
-        if action != "cancel":
-            if not ctl.positionals:
-                raise bad_arguments_error("TARGET_VERSION not provided")
-            if len(ctl.positionals) > 1:
-                raise bad_arguments_error("too many arguments")
-            [version] = ctl.positionals
-            if not version:
-                raise bad_arguments_error("target version not provided")
-        request = DowngradeRequest(action=_DOWNGRADE_ACTIONS[action], version=version)
-        response = await ctl.call("Maintenance/Downgrade", request)
-        ctl.display.print_response(
-            response, f"Downgrade {action} success, cluster version {response.version}"
-        )
-
-    return run_downgrade_action
+async def _downgrade(action: str, ctl: Invocation) -> None:
+    version = ""
+    if action != "cancel":
+        if not ctl.positionals:
+            raise bad_arguments_error("TARGET_VERSION not provided")
+        if len(ctl.positionals) > 1:
+            raise bad_arguments_error("too many arguments")
+        [version] = ctl.positionals
+        if not version:
+            raise bad_arguments_error("target version not provided")
+    request = DowngradeRequest(action=action.upper(), version=version)
+    response = await ctl.call("Maintenance/Downgrade", request)
+    ctl.display.print_response(response, f"Downgrade {action} success, cluster version {response.version}")
 
 
 async def _save_snapshot(ctl: Invocation) -> None:
@@ -82,13 +73,13 @@ async def _save_snapshot(ctl: Invocation) -> None:
     if len(endpoints) != 1:
         detail = f"not multiple [{' '.join(endpoints)}]"
         raise CommandError(f"snapshot must be requested to one selected node, {detail}", EXIT_INTERRUPTED)
-    partial = f"{path}.part"
+    temporary = f"{path}.part"
     with ExitStack() as stack:
         try:
-            target = stack.enter_context(replacing_file(LOCAL_FILES, path, partial))
+            target = stack.enter_context(replacing_file(LOCAL_FILES, path, temporary))
         except OSError as error:
-            reason = f"open {partial}: {(error.strerror or '').lower()}"
-            raise CommandError(f"could not open {partial} ({reason})", EXIT_INTERRUPTED) from error
+            reason = f"open {temporary}: {(error.strerror or '').lower()}"
+            raise CommandError(f"could not open {temporary} ({reason})", EXIT_INTERRUPTED) from error
         report = make_progress_bar()
         version = await _download_snapshot(ctl, target, os.path.dirname(os.path.abspath(path)), report)
     report(1.0)
@@ -123,9 +114,7 @@ async def _download_snapshot(
         report(min(size / (size + chunk.remaining_bytes or 1), UNFINISHED_FRACTION_MAX))
 
     # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
-    seconds = (
-        ctl.global_flag_values["command-timeout"] if "command-timeout" in ctl.explicit_flag_values else None
-    )
+    seconds = ctl.explicit_flag_values.get("command-timeout")
     await ctl.stream(
         "Maintenance/Snapshot", SnapshotRequest(), write_snapshot_chunk, seconds, EXIT_INTERRUPTED
     )
@@ -143,21 +132,21 @@ COMMANDS = (
         "downgrade validate",
         "<version>",
         "Test whether the cluster can be downgraded to a version",
-        _make_downgrade_command("validate"),
+        partial(_downgrade, "validate"),
         example="downgrade validate 3.5",
     ),
     Command(
         "downgrade enable",
         "<version>",
         "Lower the cluster version so that members can be rolled back",
-        _make_downgrade_command("enable"),
+        partial(_downgrade, "enable"),
         example="downgrade enable 3.5",
     ),
     Command(
         "downgrade cancel",
         "",
         "Abort a downgrade in progress",
-        _make_downgrade_command("cancel"),
+        partial(_downgrade, "cancel"),
         example="downgrade cancel",
     ),
     Command("snapshot", "<subcommand>", "Back up the database"),
