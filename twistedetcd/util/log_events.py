@@ -56,7 +56,7 @@ def log_event(emit: Callable[..., None], message_text: str, **details: object) -
 
 
 def format_host_port(host: str, port: int) -> str:
-    """Format ``host:port`` for logging, with brackets around an IPv6 address."""
+    """Format ``host:port``, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

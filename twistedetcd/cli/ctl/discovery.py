@@ -8,6 +8,7 @@ from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.errors import ConfigError
 from twistedetcd.sockets.discovery import discover_client_endpoints, system_resolver
+from twistedetcd.util.log_events import format_host_port
 
 
 async def discover_srv_endpoints(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
@@ -26,8 +27,7 @@ async def discover_srv_endpoints(settings: Mapping[str, Any], reactor: Any, erro
         raise CommandError(str(error)) from error
     endpoints = []
     for member in members:
-        host = f"[{member.host}]" if ":" in member.host else member.host
-        endpoint = f"{member.scheme}://{host}:{member.port}"
+        endpoint = f"{member.scheme}://{format_host_port(member.host, member.port)}"
         if member.scheme == "https" or settings["insecure-discovery"]:
             endpoints.append(endpoint)
         else:

@@ -188,11 +188,9 @@ async def _delete_command(ctl: Invocation) -> None:
     request = build_delete_request(ctl.positionals, ctl.flags)
     if len(ctl.positionals) > 1 and not ctl.flags["range"]:
         first, end = map(quoted, ctl.positionals)
-        ctl.error_output.write_lines(
-            [
-                f"Warning: Keys between {first} and {end} will be deleted. Please interrupt the command "
-                "within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay."
-            ]
+        ctl.print_notice(
+            f"Warning: Keys between {first} and {end} will be deleted. Please interrupt the command "
+            "within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay."
         )
         await ctl.pause(RANGE_DELETE_PAUSE_SECONDS)
     response = await ctl.call("KV/DeleteRange", request)
