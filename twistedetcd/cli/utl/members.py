@@ -14,9 +14,7 @@ from twistedetcd.cli.utl.interruptions import finish_command
 from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import parse
-from twistedetcd.conventions.history import History
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.history import write_history
 from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
@@ -29,11 +27,10 @@ from twistedetcd.member_data.conversion.etcd_data import (
     copy_bbolt_to_backend,
 )
 from twistedetcd.member_data.disk import MemberDisk
-from twistedetcd.member_data.new_cluster import NewWAL, write_wal
+from twistedetcd.member_data.new_cluster import NewWAL
 from twistedetcd.member_data.store.replacement import ReplacementStore
 from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.member_data.wal_selection import DEFAULT_WAL, find_wal, select_wal
-from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.store_copy import read_in_batches
 
@@ -57,10 +54,6 @@ class StagedDataDirectory:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
         if (record := read_identity(source)) is not None:
             write_identity(self.layout, record)
-
-    def begin_history(self, history: History) -> None:
-        """Record the history that a restored member begins."""
-        write_history(self.layout, history)
 
     def create_backend(self, spec: str, path: str, progress: ProgressCallback) -> IBackend:
         """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""
@@ -87,12 +80,6 @@ class StagedDataDirectory:
                 backend.close()
                 raise
         return backend
-
-    def write_wal(
-        self, metadata: bytes, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
-    ) -> None:
-        """Write the WAL and the raft snapshot; see `twistedetcd.member_data.new_cluster.write_wal`."""
-        write_wal(self.wal, metadata, state, snapshot, entries)
 
 
 @contextmanager
