@@ -1,5 +1,7 @@
 """The hash of a database's key history, which ``hashkv`` reports."""
 
+from contextlib import closing
+
 from twistedetcd.cli.utl.database import OpenedDatabase
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.mvcc.store import Store
@@ -14,10 +16,7 @@ def compute_kv_hash(database: OpenedDatabase, revision: int) -> KeyValueHash:
     Raises:
         EtcdError: The revision is compacted or in the future, or the database is corrupt.
     """
-    write_buffer = WriteBuffer(database.backend)
-    try:
+    with closing(WriteBuffer(database.backend)) as write_buffer:
         store = Store(write_buffer)
         run_to_completion(store.restore())
         return run_to_completion(store.hash(revision))
-    finally:
-        write_buffer.close()
