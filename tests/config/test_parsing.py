@@ -12,8 +12,8 @@ from twistedetcd.config.flagtable import (
     FILE_ONLY_SETTINGS,
     FLAG_BY_NAME,
     SUPPORTED_FLAGS,
-    parse_duration,
 )
+from twistedetcd.config.kinds import parse_duration
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import ConfigError, UsageError

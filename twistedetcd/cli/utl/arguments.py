@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.flags import TEXT_TYPE, Flag, FlagValueType
-from twistedetcd.config.flagtable import SIGNED_INT_TYPE
+from twistedetcd.config.flagtable import DEFAULT_PEER_URL, SIGNED_INT_TYPE
 from twistedetcd.config.kinds import BOOL_TYPE, UINT_TYPE
 
 # Values have the server's syntax, which also allows "yes" and "1e9".
@@ -14,7 +14,6 @@ SERVER_SWITCH_TYPE, SERVER_UINT_TYPE = (
     FlagValueType(BOOL_TYPE.parse, is_switch=True),
     FlagValueType(UINT_TYPE.parse),
 )
-DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_INITIAL_CLUSTER = f"default={DEFAULT_PEER_URL}"
 QUOTA_FLAG = Flag(
     "quota-backend-bytes",

@@ -8,7 +8,6 @@ from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl.arguments import (
     DEFAULT_INITIAL_CLUSTER,
-    DEFAULT_PEER_URL,
     ParsedCommandLine,
 )
 from twistedetcd.cli.utl.convert import (
@@ -19,6 +18,7 @@ from twistedetcd.cli.utl.import_confirmation import CutoverConfirmation
 from twistedetcd.cli.utl.import_source import SourceEndpoint
 from twistedetcd.cli.utl.live_import import import_live
 from twistedetcd.cli.utl.ownership import as_new_member_owner
+from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.files.data_directory import DataDirectory
 
 
