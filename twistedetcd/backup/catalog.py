@@ -74,13 +74,11 @@ class Timeline:
             self._chain_by_snapshot,
             key=lambda snapshot: (snapshot.last_index, position_by_digest[snapshot.name_digest]),
         )
-        self.last_index = max(
-            [
-                0,
-                *(snapshot.last_index for snapshot in self.snapshots),
-                *(segment.last_index for segment in self.segments),
-            ]
-        )
+        self.last_index = max((file.last_index for file in self._files), default=0)
+
+    @property
+    def _files(self) -> list[SnapshotFile | SegmentFile]:
+        return [*self.snapshots, *self.segments]
 
     @property
     def target_root(self) -> str | None:
@@ -115,13 +113,7 @@ class Timeline:
     @property
     def highest_revision(self) -> int:
         """The highest revision that the names of the files show."""
-        return max(
-            [
-                0,
-                *(snapshot.revision for snapshot in self.snapshots),
-                *(segment.revision for segment in self.segments),
-            ]
-        )
+        return max((file.revision for file in self._files), default=0)
 
     def read_through(self, target: Target) -> Timeline:
         """Return the same listing, whose files are read through another connection to the target."""
