@@ -24,6 +24,7 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
 )
 from twisted.internet.tcp import Port
+from twisted.python.components import proxyForInterface
 from zope.interface import implementer
 
 
@@ -62,17 +63,8 @@ class CancellableEndpoint:
         return connected
 
 
-@implementer(IProtocolFactory)
-class _CancellableFactory:
-    def __init__(self, factory: IProtocolFactory) -> None:
-        self._wrapped_factory = factory
-        self.is_cancelled = False
-
-    def doStart(self) -> None:
-        self._wrapped_factory.doStart()
-
-    def doStop(self) -> None:
-        self._wrapped_factory.doStop()
+class _CancellableFactory(proxyForInterface(IProtocolFactory)):  # type: ignore[misc]
+    is_cancelled = False
 
     def buildProtocol(self, addr: IAddress) -> Any:
-        return None if self.is_cancelled else self._wrapped_factory.buildProtocol(addr)
+        return None if self.is_cancelled else self.original.buildProtocol(addr)
