@@ -2,7 +2,7 @@
 
 import os
 import sys
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 _PRIORITY_BY_LEVEL: Final = {"fatal": 2, "error": 3, "warn": 4, "info": 6, "debug": 7}
 
@@ -24,3 +24,9 @@ def with_priority(text: str, level: str) -> str:
 def print_fatal_error(message: str) -> None:
     """Write to stderr why the program exits before its log is open."""
     sys.stderr.write(with_priority(f"{message}\n", "fatal") if is_journal(sys.stderr) else f"{message}\n")
+
+
+def exit_with_error(message: str, status: int = 1) -> NoReturn:
+    """End the program with `print_fatal_error` and an exit status."""
+    print_fatal_error(message)
+    raise SystemExit(status) from None

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogPublisher, globalLogPublisher
 from twisted.python.logfile import LogFile as TwistdLogFile
 
-from twistedetcd.cli.daemon.journal import print_fatal_error
+from twistedetcd.cli.daemon.journal import exit_with_error
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
 from twistedetcd.config import Config
 from twistedetcd.util.daemon_thread import run_in_daemon_thread
@@ -51,8 +51,7 @@ class LogOutputs:
                     out = streams.get(name) or LogFile(os.path.abspath(name), rotation)
                     outputs[out] = "stderr" if out is sys.stderr else name
             except OSError as error:
-                print_fatal_error(f"--log-outputs: cannot open {name}: {error.strerror}")
-                raise SystemExit(1) from None
+                exit_with_error(f"--log-outputs: cannot open {name}: {error.strerror}")
         observers = [
             make_log_observer(self._add_output(name, out), config.log_level, config.log_format)
             for out, name in outputs.items()
