@@ -114,11 +114,7 @@ class Timers:
 
     def getDelayedCalls(self) -> list[TimedCall]:
         """Return the scheduled calls that are still pending."""
-        return [
-            call
-            for _, sequence, call in self._timed_call_heap
-            if call.error_type_once_inactive is None and sequence == call.sequence
-        ]
+        return [call for _, _, call in filter(_is_live_heap_entry, self._timed_call_heap)]
 
     def push(self, call: TimedCall) -> None:
         """Add a heap entry for a call at its scheduled time."""

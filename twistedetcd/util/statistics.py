@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import accumulate
 from math import inf
 
 
@@ -52,11 +53,7 @@ class Histogram:
 
     def buckets(self) -> Sequence[tuple[float, int]]:
         """Return each bucket's upper bound and cumulative count; the last bound is infinity."""
-        buckets, cumulative = [], 0
-        for bound, count in zip((*self._bucket_bounds, inf), self._bucket_counts, strict=True):
-            cumulative += count
-            buckets.append((bound, cumulative))
-        return buckets
+        return list(zip((*self._bucket_bounds, inf), accumulate(self._bucket_counts), strict=True))
 
 
 def disk_latency_histogram() -> Histogram:
