@@ -73,13 +73,10 @@ def _parse_feature_gates(text: str) -> FlagValue:
                 *_MATURITY_BY_GROUP_GATE
             }
             given = dict.fromkeys(others, given[stage_gate]) | given
-    changed = {
-        name: enabled_by_default
-        for name, enabled_by_default in given.items()
-        if enabled_by_default is not FEATURE_GATES[name].enabled_by_default
-    }
     return tuple(
-        f"{name}={str(enabled_by_default).lower()}" for name, enabled_by_default in sorted(changed.items())
+        f"{name}={str(is_enabled).lower()}"
+        for name, is_enabled in sorted(given.items())
+        if is_enabled is not FEATURE_GATES[name].enabled_by_default
     )
 
 
