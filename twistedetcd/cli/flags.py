@@ -100,10 +100,6 @@ def parse_flags(line: Sequence[str], flags: Iterable[Flag]) -> tuple[list[str], 
     """
     Split a command line into positional arguments and flag values.
 
-    Args:
-        line: The arguments to parse.
-        flags: The accepted flags.
-
     Returns:
         The positional arguments, and the values of the given flags by name.
 

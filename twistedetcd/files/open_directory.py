@@ -23,7 +23,6 @@ class OpenDirectory:
         self._last_found_name = ""
 
     def close(self) -> None:
-        """Close the directory."""
         if self._descriptor is not None:
             os.close(self._descriptor)
 

@@ -33,11 +33,9 @@ class ClosedListenerMonitor:
         self._poll_timer = Timer(clock)
 
     def start(self) -> None:
-        """Start checking the listeners."""
         self._poll_timer.repeat(POLL_INTERVAL_SECONDS, self._check_for_closed_listeners)
 
     def stop(self) -> None:
-        """Stop checking the listeners."""
         self._poll_timer.stop()
 
     def _check_for_closed_listeners(self) -> None:

@@ -201,7 +201,6 @@ def _remove_stale_unix_socket(path: str) -> None:
 def _listen_with_reuse_port(
     reactor: Any, interface: str, port: int, factory: IProtocolFactory | None, backlog: int
 ) -> Any:
-    """Listen with ``SO_REUSEPORT``."""
     family = socket.AF_INET6 if ":" in interface else socket.AF_INET
     with socket.create_server(
         (interface, port), family=family, backlog=backlog, reuse_port=True

@@ -61,7 +61,6 @@ class TimedCall:
         return self.error_type_once_inactive is None
 
     def cancel(self) -> None:
-        """Cancel the scheduled call."""
         self._raise_if_inactive()
         self.error_type_once_inactive = AlreadyCancelled
         # The heap entry may stay until its time, and must not keep a closed connection alive.

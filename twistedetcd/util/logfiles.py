@@ -129,7 +129,6 @@ class LogFile:
         self._file.flush()
 
     def close(self) -> None:
-        """Close the log file."""
         self._file.close()
 
     def _rotate(self, rotation: RotationSettings) -> None:

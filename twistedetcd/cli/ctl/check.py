@@ -110,12 +110,10 @@ async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
 
 
 async def _run_clients_concurrently(clients: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run ``work`` once per client, concurrently, and wait for all to finish."""
     await gatherResults([Deferred.fromCoroutine(work()) for _ in range(clients)])
 
 
 async def _delete_test_keys(ctl: Invocation, should_compact: bool) -> None:
-    """Delete the test keys, then compact the store if ``should_compact`` is true."""
     channel = await ctl.channel()
     request = DeleteRangeRequest(**range_of(*prefix(os.fsencode(ctl.flags["prefix"]))))
     response: Any = await channel.call("/etcdserverpb.KV/DeleteRange", request, CLEANUP_TIMEOUT_SECONDS)

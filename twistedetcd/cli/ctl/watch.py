@@ -116,7 +116,6 @@ class _WatchStream:
         self._watch_id_counter = count(1)
 
     def add_watch(self, watch: _WatchWithEventCommand) -> None:
-        """Start another watch on the stream."""
         watch_id = watch.request.watch_id = next(self._watch_id_counter)
         self._watches_by_id[watch_id] = watch
         self._send_watch_request(create_request=watch.request)
@@ -214,7 +213,6 @@ class _WatchStream:
 
 
 def _cancellation_message(response: WatchResponse) -> str:
-    """Return the error message for a cancelled watch."""
     if response.compact_revision:
         return CompactedError.message
     if not response.cancel_reason:

@@ -55,12 +55,7 @@ class SystemdNotifier:
         self._has_logged_send_failure = False
 
     def start(self, clock: IReactorTime) -> None:
-        """
-        Report the main PID if it has changed.
-
-        Args:
-            clock: The reactor that the service runs on.
-        """
+        """Report the main PID if it has changed."""
         self._clock = clock
         if os.getpid() != self._main_process_id:
             self.notify(f"MAINPID={os.getpid()}")

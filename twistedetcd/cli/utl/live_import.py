@@ -75,8 +75,6 @@ class SourceChangeStream:
 
 
 class LiveImportResult(NamedTuple):
-    """The result of a live import."""
-
     revision: int
     read_only_seconds: float
     """How long the source has been rejecting writes."""
