@@ -37,13 +37,16 @@ QUOTA_BYTES = 16 << 20
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
-def clear_keys_only(request):
-    """Make the ranges in a request return values: etcd 3.7 omits leases from keys, unlike the model."""
+def adapt_to_etcd(request, series):
+    """Change the ranges in a request so that etcd responds as the model does: see docs/differences.md."""
     if isinstance(request, pb.RangeRequest):
-        request.keys_only = False
+        if request.sort_target != request.KEY and request.sort_order == request.NONE:
+            request.sort_order = request.ASCEND  # Without an order, etcd applies the limit before it sorts.
+        if series == "3.7":
+            request.keys_only = False  # That series omits the leases of such keys.
     elif isinstance(request, pb.TxnRequest):
         for operation in (*request.success, *request.failure):
-            clear_keys_only(getattr(operation, operation.WhichOneof("request")))
+            adapt_to_etcd(getattr(operation, operation.WhichOneof("request")), series)
 
 
 class Client:
@@ -113,7 +116,7 @@ class Workload:
     def _write(self, name):
         random, client = Random(SEED + name), Client(self, name, "app")
         requests = RequestGenerator(random, name)
-        is_etcd_3_7 = name.startswith("go") and reference_series() == "3.7"
+        series = reference_series()
         makers = [
             requests.put,
             requests.txn,
@@ -125,8 +128,8 @@ class Workload:
         while not self._writes_stopped.wait(PAUSE_SECONDS):
             [make] = random.choices(makers, (4, 5, 2, 1, 1, 2))
             request = make()
-            if is_etcd_3_7:
-                clear_keys_only(request)
+            if name.startswith("go"):
+                adapt_to_etcd(request, series)
             result = client.call(request)
             requests.revision = self.watched[name]
             if isinstance(result, pb.LeaseGrantResponse):
