@@ -1,6 +1,7 @@
 """The part of the client on which locks, elections, mirrors, transactions and recipes are built."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from random import SystemRandom
 from typing import Any, Protocol
 
@@ -29,6 +30,7 @@ from twistedetcd.client.waiting import (
     require_reactor_thread,
 )
 from twistedetcd.client.watch import Watch
+from twistedetcd.errors import CompactedError
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import (
@@ -285,16 +287,26 @@ class CoreClient(AdminClient):
         self._register_for_close(watch._watch_stream)
         return watch
 
+    @contextmanager
     def _watch_after(
         self, revision: int, key: bytes, end: bytes | None = None, only: EventKind | None = None
-    ) -> Watch:
-        """Watch for changes after a read's ``revision``.  The watch fails if the store has gone below it."""
+    ) -> Iterator[Watch]:
+        """
+        Watch for changes after a read's ``revision``, until the end of the block.
+
+        The block ends without an error if the store has compacted that revision, or has gone below it.  The
+        caller must then read again, which covers the missed events.
+        """
         request = WatchCreateRequest(
             **range_of(key, end), start_revision=revision + 1, filters=watch_filters(only)
         )
         watch = Watch(self.channel, self.clock, request, reached_revision=revision)
         self._register_for_close(watch._watch_stream)
-        return watch
+        try:
+            with suppress(CompactedError):
+                yield watch
+        finally:
+            watch.cancel()
 
     def lease(self, ttl_seconds: int) -> EnterableDeferred[Lease]:
         """Grant a lease and keep it alive in the background.  An ``async with`` block revokes it."""

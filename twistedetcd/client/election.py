@@ -1,7 +1,6 @@
 """Leader election: one of the candidates for a name becomes leader and publishes a value."""
 
 from collections.abc import AsyncIterator
-from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 
@@ -19,7 +18,7 @@ from twistedetcd.client.queue import (
 from twistedetcd.client.timed_wait import TimedWait
 from twistedetcd.client.txn import as_bytes, put
 from twistedetcd.client.waiting import EnterableDeferred
-from twistedetcd.errors import CompactedError, ElectionNotLeaderError
+from twistedetcd.errors import ElectionNotLeaderError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.queues import (
     candidate_key_range,
@@ -104,14 +103,9 @@ class Election:
             if response.kvs and response.kvs[0] != last_leader:
                 last_leader = response.kvs[0]
                 yield last_leader
-            watch = self._client._watch_after(
-                response.header.revision, *candidate_key_range(self._election_name)
-            )
-            try:
-                with suppress(CompactedError):  # the next read covers the missed events
-                    await watch.next()
-            finally:
-                watch.cancel()
+            candidates = candidate_key_range(self._election_name)
+            with self._client._watch_after(response.header.revision, *candidates) as watch:
+                await watch.next()
 
 
 class _LeadershipWait(TimedWait[Leadership]):

@@ -14,7 +14,7 @@ from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.txn import Key, as_bytes, put
 from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
-from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
+from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.logger import Logger
@@ -193,14 +193,10 @@ class Registration:
         return self._is_update_pending or may_be_late
 
     async def _wait_for_change(self, revision: int) -> None:
-        watch = self._client._watch_after(revision, self.key)
-        try:
-            with suppress(CompactedError):  # the next transaction sees the current state
-                event = await watch.next()
-                if event is not None and event.kv.lease != self.lease.id:
-                    self._attached_lease_id = 0
-        finally:
-            watch.cancel()
+        with self._client._watch_after(revision, self.key) as watch:
+            event = await watch.next()
+            if event is not None and event.kv.lease != self.lease.id:
+                self._attached_lease_id = 0
 
     def _on_task_failure(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
