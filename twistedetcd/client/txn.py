@@ -111,13 +111,10 @@ def range_of(key: str | bytes, end: str | bytes | None) -> dict[str, Any]:
         TypeError: ``key`` or ``end`` is neither a string nor bytes.
     """
     key = as_bytes(key, "a key")
-    if end is not None:
-        end = as_bytes(end, "a key")
-    return (
-        {"key": key}
-        if end is None
-        else {"key": key or UNBOUNDED_RANGE_END, "range_end": end or UNBOUNDED_RANGE_END}
-    )
+    if end is None:
+        return {"key": key}
+    end = as_bytes(end, "a key")
+    return {"key": key or UNBOUNDED_RANGE_END, "range_end": end or UNBOUNDED_RANGE_END}
 
 
 def check_parts(conditions: Any, then: Any, otherwise: Any) -> list[list[Any]]:
