@@ -99,10 +99,7 @@ class ThreadPoolService(Service):
 
     def _on_job_finished(self, done: Deferred[Any], result: Any) -> None:
         self.in_flight -= 1
-        if isinstance(result, Failure):
-            done.errback(result)
-        else:
-            done.callback(result)
+        done.callback(result)  # a Failure runs the errbacks
         if self._job_end_waiters:
             self._job_end_waiters.notify(None)
 

@@ -1,5 +1,6 @@
 """Health endpoints for a member that waits for a restore, so that a liveness probe does not kill it."""
 
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
@@ -40,11 +41,9 @@ class WaitingProbes:
         """Listen, unless that is already so; raise `MemberError` if a URL cannot be bound."""
         config, reactor = self._config, self._reactor
         if config.listen_metrics_urls and not self._ports:
-            secure = wrap_in_tls(reactor, self._factory, client_tls_options(config), self._log_rejection)
+            log_rejection = partial(log_rejected_connection, self._log, "client")
+            secure = wrap_in_tls(reactor, self._factory, client_tls_options(config), log_rejection)
             self._ports = listen(reactor, config.metrics_addresses, self._factory, secure, LISTEN_BACKLOG)
-
-    def _log_rejection(self, address: str, reason: str) -> None:
-        log_rejected_connection(self._log, "client", address, reason)
 
     def close(self) -> Deferred[Any]:
         """Stop listening, and close the connections.  May be called more than once."""
