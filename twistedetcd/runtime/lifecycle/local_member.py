@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 
-from twistedetcd.config import Config
 from twistedetcd.runtime.assembly.member import MemberAssembly
 from twistedetcd.runtime.lifecycle.clientports import ClientPorts
 from twistedetcd.util.logger import Logger
@@ -19,8 +18,6 @@ _log = Logger()
 class LocalMember:
     """A `twistedetcd.runtime.lifecycle.member_host.OpenMember` on the real machine."""
 
-    config: Config
-    """The configuration, with the client ports that were allocated for port 0."""
     assembly: MemberAssembly
     client_ports: ClientPorts
     """The client and metrics listeners."""
