@@ -9,9 +9,6 @@ class TokenSessions:
 
     Tokens are created, and invalidated on a password change, by applying Raft entries, so all members know
     them.  Each member expires idle tokens by its own clock.
-
-    Attributes:
-        user_by_token: User names, by token.
     """
 
     def __init__(self) -> None:
@@ -34,7 +31,6 @@ class TokenSessions:
         self._user_by_token.pop(token, None)
 
     def invalidate_user_tokens(self, name: str) -> None:
-        """Invalidate all of a user's tokens."""
         for token in [token for token, user in self._user_by_token.items() if user == name]:
             del self._user_by_token[token]
 

@@ -38,7 +38,6 @@ _TIMER_SECONDS_MAX = 2**31 // 1000
 
 
 def raise_timeout(seconds: float) -> NoReturn:
-    """Raise the error of a wait that has timed out."""
     raise CallTimeoutError(f"waiting for etcd timed out after {seconds:g} s")
 
 

@@ -37,7 +37,6 @@ def request_headers(path: str, authority: str, scheme: str) -> list[Header]:
 
 
 def grpc_timeout_header(seconds: float) -> Header:
-    """Return the ``grpc-timeout`` header for a timeout in seconds."""
     milliseconds = max(1, round(seconds * 1000))
     if milliseconds <= _GRPC_TIMEOUT_VALUE_MAX:
         return b"grpc-timeout", b"%dm" % milliseconds

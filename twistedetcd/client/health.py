@@ -135,7 +135,6 @@ class ConnectionHealth:
             self.state = ConnectionState.DRAINING
 
     def on_closed(self) -> None:
-        """Record that the connection is closed."""
         self.state = ConnectionState.CLOSED
         self.deadline = None
 

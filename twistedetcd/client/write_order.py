@@ -31,7 +31,6 @@ class WriteOrder:
         self._write_counts: Counter[Connection] = Counter()
 
     def on_write_started(self, connection: Connection, path: str) -> None:
-        """Record that a write is in flight."""
         if path not in _QUEUEING_PATHS:
             self._write_counts[connection] += 1
 

@@ -23,14 +23,7 @@ def quorum(count: int) -> int:
 
 
 def check_add_member(members: Sequence[Member], stable: Set[int], learner: bool) -> EtcdError | None:
-    """
-    Return an error if adding a member now would endanger quorum, otherwise ``None``.
-
-    Args:
-        members: The current members.
-        stable: The IDs of the members connected for at least `PEER_CONNECTED_SECONDS_MIN`.
-        learner: Whether the new member is a learner.
-    """
+    """Return an error if adding a voter, or a ``learner``, now would endanger quorum, otherwise ``None``."""
     voters = _voting_members(members)
     started = _count_started_members(voters)
     # A single-member cluster is exempt, or it could never grow.
@@ -48,11 +41,7 @@ def check_remove_member(
     """
     Return an error if removing a member now would endanger quorum, otherwise ``None``.
 
-    Args:
-        member_id: The ID of the member to remove; whether it exists is not checked.
-        members: The current members.
-        active: The IDs of the members connected now.
-        stable: The IDs of the members connected for at least `PEER_CONNECTED_SECONDS_MIN`.
+    Whether the member exists is not checked.
     """
     if any(member.id == member_id and member.is_learner for member in members):
         return None  # learners do not affect quorum
@@ -82,11 +71,7 @@ def check_learner_caught_up(match: int, leader_match: int) -> EtcdError | None:
     """
     Return an error if a learner has too little of the leader's log (under 90%) for promotion, else ``None``.
 
-    Only the leader knows both indexes.
-
-    Args:
-        match: The learner's match index.
-        leader_match: The leader's own match index.
+    Only the leader knows both match indexes.
     """
     return LearnerNotReadyError() if 10 * match < 9 * leader_match else None
 

@@ -190,11 +190,7 @@ def check_cluster_joinable(cluster_versions: Sequence[Version | None], server_ve
 
 def check_version_not_older(server_version: Version, current: Version) -> None:
     """
-    Check that this server is not older than the cluster version.
-
-    Args:
-        server_version: Our server version.
-        current: The cluster version.
+    Check that this server is not older than the cluster version, ``current``.
 
     Raises:
         MemberError: The cluster version is newer.

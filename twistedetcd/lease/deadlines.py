@@ -19,7 +19,6 @@ class DeadlineQueue:
         return len(self._packed_deadlines)
 
     def add(self, deadline: float, lease_id: int) -> None:
-        """Add a lease with the deadline ``deadline``."""
         self._packed_deadlines.add(_DEADLINE_STRUCT.pack(deadline, lease_id))
 
     def remove(self, deadline: float, lease_id: int) -> None:

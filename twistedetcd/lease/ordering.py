@@ -34,12 +34,7 @@ def sort_by_expiry(leases: Iterable[ExpiryAndLeaseID]) -> Work[Iterator[ExpiryAn
 
 
 class ExpiryRateLimiter:
-    """
-    Postpones lease expiry times to limit how many fall within any one second.
-
-    Args:
-        per_second_max: The maximum number of expiries per second.
-    """
+    """Postpones lease expiry times to limit how many fall within any one second."""
 
     def __init__(self, per_second_max: int) -> None:
         self._recent_expiries: deque[float] = deque(maxlen=per_second_max)

@@ -77,7 +77,6 @@ class WaitLog:
 
     @property
     def has_waited(self) -> bool:
-        """Whether `wait` was called."""
         return bool(self._logged_at)
 
     async def wait(self, goal: str, cause: str | MustWait, seconds: float = RETRY_SECONDS) -> None:
