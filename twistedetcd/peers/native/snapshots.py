@@ -36,22 +36,6 @@ _SNAPSHOT_TRAILER_STRUCT = struct.Struct(">QI")
 _log = Logger()
 
 
-class _NoOwner(ConnectionOwner):
-    """Ignores the late events of a connection whose transfer has ended."""
-
-    def greet(self, connection: PeerConnection, theirs: Hello) -> None:
-        return
-
-    def opened(self, connection: PeerConnection) -> None:
-        return
-
-    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
-        return
-
-    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
-        return
-
-
 class OutgoingSnapshot(ConnectionOwner):
     """
     The sending side of a database snapshot transfer.
@@ -159,7 +143,7 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def _release_connection(self) -> None:
         """Break the reference cycles, which would keep the snapshot's buffers until a garbage collection."""
-        self._connection.owner = _NoOwner()
+        self._connection.owner = ConnectionOwner()  # It ignores the late events of an ended transfer.
         self._connection.factory = None
 
     def end_transfer(self, delivered: bool, reason: str, flush: bool = False) -> None:
