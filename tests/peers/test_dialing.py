@@ -24,7 +24,7 @@ class DialingTests(SynchronousTestCase):
             return Mock(connect=lambda factory: Deferred())
 
         outbound = ReconnectingConnection(
-            clock, lambda: 1.0, endpoint, ["a", "b"], Mock(), PeerConnectionLimits(1024), Mock()
+            clock, lambda: 1.0, endpoint, 2, ["a", "b"], Mock(), PeerConnectionLimits(1024), Mock()
         )
         outbound.dial()
         clock.advance(CONNECT_TIMEOUT_SECONDS + RECONNECT_DELAY_SECONDS)
@@ -37,7 +37,7 @@ class DialingTests(SynchronousTestCase):
         clock, owner = SimulatedClock(), Mock()
         endpoint = Mock(side_effect=UnicodeError("label empty or too long"))
         outbound = ReconnectingConnection(
-            clock, lambda: 1.0, endpoint, ["https://a..b:2380"], Mock(), PeerConnectionLimits(1024), owner
+            clock, lambda: 1.0, endpoint, 2, ["https://a..b:2380"], Mock(), PeerConnectionLimits(1024), owner
         )
         outbound.dial()
         clock.advance(RECONNECT_DELAY_SECONDS)

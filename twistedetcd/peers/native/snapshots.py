@@ -59,7 +59,7 @@ class OutgoingSnapshot(ConnectionOwner):
         limits: PeerConnectionLimits,
         message: Message,
         db_snapshot: IImage,
-        validate_peer_hello: Callable[[PeerConnection, Hello], None],
+        validate_peer_hello: Callable[[Hello], None],
         on_done: Callable[[OutgoingSnapshot, bool, str], None],
     ) -> None:
         self.member = message.to
@@ -93,7 +93,7 @@ class OutgoingSnapshot(ConnectionOwner):
         drop_traceback(failure)
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
-        self._validate_peer_hello(connection, theirs)
+        self._validate_peer_hello(theirs)
 
     def opened(self, connection: PeerConnection) -> None:
         connection.send([frame(FrameKind.SNAPSHOT_START, encode_message(self._raft_message))])
