@@ -69,10 +69,6 @@ class ClusterInspectionAPI:
         self._in_flight_call_count -= 1
         return list(zip(members, results, strict=True))
 
-    def _encode_with_header(self, response: Message) -> bytes:
-        member = self._member
-        return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
-
     async def _gather_cluster_overview(self, call: ServerCall) -> bytes:
         results = await self._call_all_members(call, OVERVIEW_RPC)
         response = pb.OverviewResponse(
@@ -89,7 +85,7 @@ class ClusterInspectionAPI:
                 row.MergeFromString(result)
             else:
                 row.error = self._describe_silence(member, result)
-        return self._encode_with_header(response)
+        return self._member.encode_header() + response.SerializeToString()
 
     def _describe_silence(self, member: Member, failure: Failure) -> str:
         """Return why a member did not respond; empty if it is connected and only lacks the peer RPC."""
@@ -106,7 +102,7 @@ class ClusterInspectionAPI:
             else:
                 row.error = self._describe_silence(member, result)
                 row.is_unchecked = not row.error
-        return self._encode_with_header(response)
+        return self._member.encode_header() + response.SerializeToString()
 
     def _encode_local_warnings(self, body: bytes) -> Deferred[bytes]:
         report = pb.MemberWarnings(release=__version__)
@@ -135,7 +131,7 @@ class ClusterInspectionAPI:
             else:
                 response.missing_members.append(member.name or f"{member.id:x}")
         response.clients.sort(key=client_load_sort_key, reverse=True)
-        return self._encode_with_header(response)
+        return self._member.encode_header() + response.SerializeToString()
 
     def _sample_local_top_clients(self, body: bytes) -> Deferred[bytes]:
         member, before, start_time = self._member, self._client_traffic.sample(), self._member.clock.seconds()

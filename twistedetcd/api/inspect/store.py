@@ -71,15 +71,12 @@ class StoreInspectionAPI:
     def _execute_query(self, query: InspectionQuery, request: Any, recheck: Recheck) -> Work[list[bytes]]:
         auth = self._access.auth
         inspection = self._store.inspect(auth.permitted_ranges(recheck(), READ))
-        header, view = self._encode_response_header(), self._store.read()
+        header, view = self._member.encode_header(), self._store.read()
         try:
             response = yield from self._access.fail_if_auth_changed(query(inspection, request), auth.revision)
         finally:
             view.end()
         return [header, response.SerializeToString()]
-
-    def _encode_response_header(self) -> bytes:
-        return self._member.header.field(self._store.revision, self._member.applied_term)
 
     def _clamp_to_current_revision(self, revision: int) -> int:
         return revision if 0 < revision < self._store.revision else self._store.revision
@@ -126,7 +123,7 @@ class StoreInspectionAPI:
                 revision=times.revision_at(target_ms),
                 oldest_time_ms=times.oldest_sample_time_ms,
             )
-            call.reply(self._encode_response_header() + response.SerializeToString())
+            call.reply(self._member.encode_header() + response.SerializeToString())
 
         respond_from_deferred(
             call, self._access.authorize_linearizable(call, check_authenticated), on_authorized

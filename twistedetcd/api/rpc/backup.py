@@ -34,6 +34,5 @@ class BackupAPI:
             path, revision = await self._backup_service.take_snapshot()
         except (OSError, MemberError) as error:
             raise BackupFailedError(str(error)) from error
-        member = self._member
         response = BackupNowResponse(revision=revision, file=path)
-        return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
+        return self._member.encode_header() + response.SerializeToString()

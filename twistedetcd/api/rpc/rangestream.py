@@ -58,7 +58,7 @@ class RangeStreamAPI:
         read = partial(self._run_authorized_read, call, permit, request)
         start, end = request.key, range_end_to_store_end(request.range_end)
         revision = request.revision if request.revision > 0 else store.revision
-        header = member.header.field(store.revision, member.applied_term)
+        header = member.encode_header()
         sent, keys = 0, 0 if request.count_only else FIRST_CHUNK_KEY_COUNT
         while keys:
             limit_keys = min(keys, request.limit - sent) if request.limit > 0 else keys
