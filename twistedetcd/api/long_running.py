@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error, is_remote
+from twistedetcd.api.calls import build_stream_method, is_remote
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -170,18 +170,10 @@ def long_running(
 ) -> Method:
     """Build a gRPC method that takes one request and may wait indefinitely, such as Lock or Observe."""
 
-    def stream(call: ServerCall) -> Receiver:
-        metadata = call.request.terms
-        try:
-            if metadata is not None:
-                check_call_metadata(member, metadata)
-        except EtcdError as error:
-            fail_with_etcd_error(call, error)
-            return NULL_RECEIVER
-        needs_leader = metadata is not None and metadata.require_leader
+    def begin(call: ServerCall, needs_leader: bool) -> Receiver:
         return LongRunningCall(member, call, request_class, serve, needs_leader, keep_status_code)
 
-    return Method(stream=stream)
+    return build_stream_method(member, begin)
 
 
 def _never() -> bool:

@@ -1,13 +1,11 @@
 """The Inspect RPCs that report on all members. They use peer RPCs, so one client endpoint is enough."""
 
-from collections.abc import Callable, Coroutine
 from typing import Any
 
-from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import build_unary_method, peer_wait_seconds, respond_from_deferred
+from twistedetcd.api.calls import build_coroutine_method, peer_wait_seconds
 from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
 from twistedetcd.cluster.members import Member
 from twistedetcd.errors import Code, EtcdError
@@ -41,19 +39,12 @@ class ClusterInspectionAPI:
         self._peers.rpc.handlers[WARNINGS_RPC.name] = self._encode_local_warnings
 
     def methods(self) -> dict[str, Method]:
+        member = self._member
         return {
-            "Overview": self._build_method(pb.OverviewRequest, self._gather_cluster_overview),
-            "Top": self._build_method(pb.TopRequest, self._gather_cluster_top_clients),
-            "Warnings": self._build_method(pb.WarningsRequest, self._gather_cluster_warnings),
+            "Overview": build_coroutine_method(member, pb.OverviewRequest, self._gather_cluster_overview),
+            "Top": build_coroutine_method(member, pb.TopRequest, self._gather_cluster_top_clients),
+            "Warnings": build_coroutine_method(member, pb.WarningsRequest, self._gather_cluster_warnings),
         }
-
-    def _build_method(
-        self, request: type[Message], gather: Callable[[ServerCall], Coroutine[Any, Any, bytes]]
-    ) -> Method:
-        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
-            respond_from_deferred(call, Deferred.fromCoroutine(gather(call)))
-
-        return build_unary_method(self._member, request, handle)
 
     async def _call_all_members(
         self, call: ServerCall, kind: PeerRPCKind
@@ -69,7 +60,7 @@ class ClusterInspectionAPI:
         self._in_flight_call_count -= 1
         return list(zip(members, results, strict=True))
 
-    async def _gather_cluster_overview(self, call: ServerCall) -> bytes:
+    async def _gather_cluster_overview(self, call: ServerCall, request: Any) -> bytes:
         results = await self._call_all_members(call, OVERVIEW_RPC)
         response = pb.OverviewResponse(
             leader=self._member.node.raft.lead,
@@ -93,7 +84,7 @@ class ClusterInspectionAPI:
             return "" if self._peers.is_connected(member.id) else "no response"
         return failure.getErrorMessage() or "no response"
 
-    async def _gather_cluster_warnings(self, call: ServerCall) -> bytes:
+    async def _gather_cluster_warnings(self, call: ServerCall, request: Any) -> bytes:
         response = pb.WarningsResponse()
         for member, (responded, result) in await self._call_all_members(call, WARNINGS_RPC):
             row = response.members.add(ID=member.id, name=member.name, is_learner=member.is_learner)
@@ -123,7 +114,7 @@ class ClusterInspectionAPI:
         )
         return succeed(overview.SerializeToString())
 
-    async def _gather_cluster_top_clients(self, call: ServerCall) -> bytes:
+    async def _gather_cluster_top_clients(self, call: ServerCall, request: Any) -> bytes:
         response = pb.TopResponse()
         for member, (responded, result) in await self._call_all_members(call, TOP_CLIENTS_RPC):
             if responded:

@@ -2,9 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred
-
-from twistedetcd.api.calls import build_unary_method, respond_from_deferred
+from twistedetcd.api.calls import build_coroutine_method
 from twistedetcd.errors import BackupFailedError, BackupsDisabledError, MemberError
 from twistedetcd.pb.backup_pb2 import BackupNowRequest, BackupNowResponse
 from twistedetcd.protocols.grpc import Method
@@ -22,12 +20,9 @@ class BackupAPI:
         self._member, self._backup_service = member, backups
 
     def methods(self) -> dict[str, Method]:
-        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
-            respond_from_deferred(call, Deferred.fromCoroutine(self._take_snapshot()))
+        return {"Now": build_coroutine_method(self._member, BackupNowRequest, self._take_snapshot)}
 
-        return {"Now": build_unary_method(self._member, BackupNowRequest, handle)}
-
-    async def _take_snapshot(self) -> bytes:
+    async def _take_snapshot(self, call: ServerCall, request: Any) -> bytes:
         if self._backup_service is None:
             raise BackupsDisabledError
         try:
