@@ -7,7 +7,6 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
 from twistedetcd.api.rpc.watch import STREAM_KIND
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.request import AUTH_CHANGE_KINDS
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.server.leader_change.stalls import BACKEND_STALL, WAL_STALL
@@ -15,23 +14,8 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warning_list import WarningKind
 from twistedetcd.version import __version__
 
-_OP_LABEL_BY_REQUEST_KIND = {
-    kinds.PUT: "Put",
-    kinds.DELETE_RANGE: "DeleteRange",
-    kinds.TXN: "Txn",
-    kinds.COMPACTION: "Compaction",
-    kinds.ALARM: "Alarm",
-    kinds.LEASE_GRANT: "LeaseGrant",
-    kinds.LEASE_REVOKE: "LeaseRevoke",
-    kinds.LEASE_CHECKPOINT: "LeaseCheckpoint",
-    kinds.CLUSTER_VERSION_SET: "ClusterVersionSet",
-    kinds.CLUSTER_MEMBER_ATTR_SET: "ClusterMemberAttrSet",
-    kinds.DOWNGRADE_INFO_SET: "DowngradeInfoSet",
-    kinds.APPLIERS_SET: "AppliersSet",
-    kinds.AUTHENTICATE: "Authenticate",
-    **{kind: "".join(word.title() for word in kind.split("_")) for kind in AUTH_CHANGE_KINDS},
-}
-"""etcd's ``op`` label for each request kind."""
+_OP_LABEL_BY_REQUEST_KIND = {kind: kind.title().replace("_", "") for kind in kinds.SUPPORTED_KINDS}
+"""etcd's ``op`` label for each request kind, which is the kind in camel case."""
 
 
 def collect(member: EtcdServer, feature_gates: Sequence[str]) -> Iterator[Metric]:
