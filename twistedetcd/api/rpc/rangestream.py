@@ -18,7 +18,6 @@ from twistedetcd.mvcc.revision import user_key_of
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.util.varint import varint
 from twistedetcd.util.work import SliceBudget
 
 FIRST_CHUNK_KEY_COUNT = 10
@@ -148,4 +147,4 @@ def _reject_sorting_and_filters(request: RangeRequest) -> None:
 
 
 def _encode_chunk(response: bytes) -> bytes:
-    return _RANGE_RESPONSE_TAG + varint(len(response)) + response
+    return responses.encode_length_delimited(_RANGE_RESPONSE_TAG, response)
