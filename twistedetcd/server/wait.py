@@ -76,3 +76,14 @@ class CallbackWaiter:
         self.reply = reply
         self.fail = waiter.fail
         self.connection = waiter.connection
+
+
+class OutcomeWaiter:
+    """A `Waiter` that calls ``on_reply()`` if a proposal succeeds, or ``fail(code, message)`` if not."""
+
+    def __init__(self, on_reply: Callable[[], None], fail: Callable[[Code, str], None]) -> None:
+        self._on_reply = on_reply
+        self.fail = fail
+
+    def reply(self, message: bytes) -> None:
+        self._on_reply()

@@ -6,6 +6,7 @@ history. Unlike in etcd, the age of a revision survives a restart.
 """
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -16,7 +17,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, CompactedError, EtcdError
 from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
-from twistedetcd.server.wait import Waiter
+from twistedetcd.server.wait import OutcomeWaiter, Waiter
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.logger import Logger
@@ -90,37 +91,22 @@ class AutoCompaction:
 
     def _propose_compaction(self, revision: int) -> None:
         request = CompactionRequest(revision=revision)
+        waiter = OutcomeWaiter(partial(self._on_compacted, revision), partial(self._on_failed, revision))
         try:
-            self._propose(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
+            self._propose(kinds.COMPACTION, request, waiter)
         except EtcdError:
             return  # not the leader, or overloaded: retry at the next poll
         if self._log_limiter.should_log("compaction", "starting"):
             log_event(self._log.info, "starting auto compaction", revision=revision)
 
-    def record_compaction_success(self, revision: int) -> None:
-        """Record and log a successful compaction."""
+    def _on_compacted(self, revision: int) -> None:
         self._next_compaction_at = self._clock.seconds() + self._compaction_interval_seconds
         self._log_limiter.forget("compaction")
         log_event(self._log.info, "completed auto compaction", revision=revision)
 
-    def log_compaction_failure(self, revision: int, reason: str) -> None:
+    def _on_failed(self, revision: int, code: Code, message: str) -> None:
         """Log a failed compaction, which the next poll retries."""
-        if self._log_limiter.should_log("compaction", reason):
-            log_event(self._log.warn, "failed auto compaction", revision=revision, error=reason)
-
-
-class _CompactionWaiter:
-    """A `Waiter` that reports a compaction's outcome to `AutoCompaction`."""
-
-    def __init__(self, auto_compaction: AutoCompaction, revision: int) -> None:
-        self._auto_compaction = auto_compaction
-        self._revision = revision
-
-    def reply(self, message: bytes) -> None:
-        self._auto_compaction.record_compaction_success(self._revision)
-
-    def fail(self, code: Code, message: str) -> None:
         if message == CompactedError.message:  # a client has already compacted this revision
-            self._auto_compaction.record_compaction_success(self._revision)
-        else:
-            self._auto_compaction.log_compaction_failure(self._revision, message)
+            self._on_compacted(revision)
+        elif self._log_limiter.should_log("compaction", message):
+            log_event(self._log.warn, "failed auto compaction", revision=revision, error=message)
