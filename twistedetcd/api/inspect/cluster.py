@@ -80,7 +80,7 @@ class ClusterInspectionAPI:
 
     def _describe_silence(self, member: Member, failure: Failure) -> str:
         """Return why a member did not respond; empty if it is connected and only lacks the peer RPC."""
-        if _is_unimplemented_error(failure.value):
+        if isinstance(failure.value, EtcdError) and failure.value.code is Code.UNIMPLEMENTED:
             return "" if self._peers.is_connected(member.id) else "no response"
         return failure.getErrorMessage() or "no response"
 
@@ -143,7 +143,3 @@ class ClusterInspectionAPI:
         timer = member.clock.callLater(TRAFFIC_SAMPLE_SECONDS, report)
         member.streams.add(abort_sampling, TOP_CLIENTS_RPC.name, False)
         return sampled
-
-
-def _is_unimplemented_error(error: BaseException | None) -> bool:
-    return isinstance(error, EtcdError) and error.code is Code.UNIMPLEMENTED

@@ -35,21 +35,16 @@ class StoreInspectionAPI:
         self._revision_times = member.revision_times
 
     def methods(self) -> dict[str, Method]:
-        member = self._member
         return {
-            "Browse": build_unary_method(
-                member, pb.BrowseRequest, partial(self._authorize_and_serve_query, self._browse_keys)
-            ),
-            "Changes": build_unary_method(
-                member, pb.ChangesRequest, partial(self._authorize_and_serve_query, self._list_key_changes)
-            ),
-            "Usage": build_unary_method(
-                member,
-                pb.UsageRequest,
-                partial(self._authorize_and_serve_query, self._measure_usage_by_prefix),
-            ),
-            "Times": build_unary_method(member, pb.TimesRequest, self._handle_revision_times),
+            "Browse": self._build_query_method(pb.BrowseRequest, self._browse_keys),
+            "Changes": self._build_query_method(pb.ChangesRequest, self._list_key_changes),
+            "Usage": self._build_query_method(pb.UsageRequest, self._measure_usage_by_prefix),
+            "Times": build_unary_method(self._member, pb.TimesRequest, self._handle_revision_times),
         }
+
+    def _build_query_method(self, request_class: Any, query: InspectionQuery) -> Method:
+        handle = partial(self._authorize_and_serve_query, query)
+        return build_unary_method(self._member, request_class, handle)
 
     def _authorize_and_serve_query(
         self, query: InspectionQuery, call: ServerCall, raw: bytes, request: Any

@@ -60,25 +60,19 @@ def _make_timeout_failure(result: object, seconds: float) -> Failure:
     return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
 
-@implementer(IStreamClientEndpoint)
+@implementer(IAgentEndpointFactory, IStreamClientEndpoint)
 class _QuietEndpoint:
-    """Keeps Twisted from logging the start and stop of each connection's factory."""
+    """The endpoint for every URI.  It keeps Twisted from logging the start and stop of each factory."""
 
-    def __init__(self, endpoint: IStreamClientEndpoint) -> None:
-        self._endpoint = endpoint
-
-    def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        protocolFactory.noisy = False
-        return self._endpoint.connect(protocolFactory)
-
-
-@implementer(IAgentEndpointFactory)
-class _AgentEndpointFactory:
     def __init__(self, endpoint: IStreamClientEndpoint) -> None:
         self._endpoint = endpoint
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        return _QuietEndpoint(self._endpoint)
+        return self
+
+    def connect(self, protocolFactory: Any) -> Deferred[Any]:
+        protocolFactory.noisy = False
+        return self._endpoint.connect(protocolFactory)
 
 
 class HTTPClient:
@@ -121,7 +115,7 @@ class HTTPClient:
     ) -> HTTPResponse:
         agent = Agent.usingEndpointFactory(
             self._reactor,
-            _AgentEndpointFactory(self._endpoint_for_url(url)),
+            _QuietEndpoint(self._endpoint_for_url(url)),
             HTTPConnectionPool(self._reactor, persistent=False),
         )
         origin = "http://localhost" if url.startswith(("unix:", "unixs:")) else url  # a socket has no host

@@ -130,9 +130,7 @@ class RequestBodyDecoder:
                 return 0
         buffered = len(self._document_splitter.buffer)
         if buffered > self._document_bytes_max:
-            self._fail_resource_exhausted(
-                f"grpc: received message larger than max ({buffered} vs. {self._document_bytes_max})"
-            )
+            self._fail_too_large(buffered, self._document_bytes_max)
             return 0
         return buffered
 
@@ -204,9 +202,7 @@ class RequestBodyDecoder:
         else:
             self._json_call.count_start()
         if len(message) > self._message_bytes_max:
-            self._fail_resource_exhausted(
-                f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"
-            )
+            self._fail_too_large(len(message), self._message_bytes_max)
             return
         self._json_call.counters.received_bytes += len(message)
         if self._is_client_streaming:
@@ -233,5 +229,6 @@ class RequestBodyDecoder:
             self._document_splitter.buffer.clear()
             (self._json_call.receiver or NULL_RECEIVER).half_closed()
 
-    def _fail_resource_exhausted(self, reason: str) -> None:
+    def _fail_too_large(self, size_bytes: int, bytes_max: int) -> None:
+        reason = f"grpc: received message larger than max ({size_bytes} vs. {bytes_max})"
         self._json_call.break_off(Code.RESOURCE_EXHAUSTED, reason)
