@@ -36,11 +36,9 @@ class TimeoutScheduler:
 
     def begin_check_round(self, now: float) -> None:
         """Begin a round by waking the connections whose deadline has arrived."""
-        last, self._check_round_started_at, self._check_round_number = (
-            self._check_round_number,
-            now,
-            int(now / CHECK_INTERVAL_SECONDS),
-        )
+        last = self._check_round_number
+        self._check_round_started_at = now
+        self._check_round_number = int(now / CHECK_INTERVAL_SECONDS)
         due: range | list[int] = range(last + 1, self._check_round_number + 1)
         if len(due) > len(self._idle_connections_by_due_round):  # after a long time
             due = [

@@ -95,11 +95,9 @@ class _AsyncGeneratorReceiver:
         handle: Callable[[AsyncIterator[Any], Call], AsyncIterator[Any]],
         serialize: ResponseSerializer,
     ) -> None:
-        self._grpc_call, self._deserialize_request, self._serialize_response = (
-            call,
-            deserialize_request,
-            serialize,
-        )
+        self._grpc_call = call
+        self._deserialize_request = deserialize_request
+        self._serialize_response = serialize
         self._queued_requests: deque[bytes] = deque()
         self._is_half_closed = False
         self._next_request_deferred: Deferred[None] | None = None

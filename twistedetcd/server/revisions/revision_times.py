@@ -80,11 +80,9 @@ class RevisionTimes:
         self.get_local_revision = get_local_revision
         self._append_to_journal = append_to_journal
         self._is_journal_failing = False
-        self._sampled_revisions, self._revision_first_seen_ms, self._revision_last_seen_ms = (
-            array("q"),
-            array("q"),
-            array("q"),
-        )
+        self._sampled_revisions = array("q")
+        self._revision_first_seen_ms = array("q")
+        self._revision_last_seen_ms = array("q")
         try:
             for earlier, earlier_ms, later, later_ms in map(JOURNAL_RECORD_STRUCT.unpack, saved):
                 self._add_sample(earlier, earlier_ms)
@@ -129,11 +127,9 @@ class RevisionTimes:
 
     def _add_sample(self, revision: int, ms: int) -> bool:
         """Record that ``revision`` was current at time ``ms``; return whether it is new to the index."""
-        revisions, first, last = (
-            self._sampled_revisions,
-            self._revision_first_seen_ms,
-            self._revision_last_seen_ms,
-        )
+        revisions = self._sampled_revisions
+        first = self._revision_first_seen_ms
+        last = self._revision_last_seen_ms
         if revisions and ms < last[-1] - SAMPLE_GAP_MS_MAX:
             # The clock was set back, so later times are ambiguous.
             self._delete_samples(slice(bisect_left(last, ms - SAMPLE_GAP_MS_MAX), None))

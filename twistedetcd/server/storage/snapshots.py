@@ -154,10 +154,8 @@ class RaftSnapshotManager:
     async def _take_snapshot(self) -> None:
         if self._is_stopped:
             return
-        snapshot, log_bytes = (
-            self._snapshot_source.build_snapshot(),
-            self._snapshot_source.get_wal_entry_bytes(),
-        )
+        snapshot = self._snapshot_source.build_snapshot()
+        log_bytes = self._snapshot_source.get_wal_entry_bytes()
         await self._snapshot_source.commit_backend()
         if not self._is_stopped:
             began = self._clock.seconds()

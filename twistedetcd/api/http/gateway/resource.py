@@ -154,9 +154,9 @@ class Gateway(Page):
         grpc_method = self._grpc_methods[method_path.encode()]
         if grpc_method.unary is None or request.requestHeaders.hasHeader(TIMEOUT_HEADER):
             return
-        spec, grpc_request = (
-            METHODS[method_path],
-            grpc_request_from_metadata(_metadata_from_http_headers(request, method_path), self._counters),
+        spec = METHODS[method_path]
+        grpc_request = grpc_request_from_metadata(
+            _metadata_from_http_headers(request, method_path), self._counters
         )
 
         def serve(http_request: Any, body: bytes) -> None:
