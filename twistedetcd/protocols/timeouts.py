@@ -74,7 +74,6 @@ class TimeoutScheduler:
         connection.next_timeout_check_round = number
 
     def remove_connection(self, connection: GRPCProtocol) -> None:
-        """Remove a connection from the schedule."""
         self.connections_to_check.pop(connection, None)
         if connection.next_timeout_check_round is not None:
             sleeping = self._idle_connections_by_due_round[connection.next_timeout_check_round]

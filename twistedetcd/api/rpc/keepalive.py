@@ -132,7 +132,6 @@ class KeepAliveStream:
         self._discard_renewals()
 
     def end(self, error: EtcdError) -> None:
-        """End the stream with an error."""
         self.fail(error.code, error.message)
 
     def _discard_renewals(self) -> None:

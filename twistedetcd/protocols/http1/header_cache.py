@@ -96,7 +96,6 @@ class CachedHeadersRequest:
             self._cache_entry.request_handler(self, rest[:length])
 
     def getClientAddress(self) -> object:
-        """Return the client's address."""
         return self._http_channel.getPeer()
 
     def notifyFinish(self) -> Deferred[None]:
@@ -109,7 +108,6 @@ class CachedHeadersRequest:
         return self._http_channel.lifecycle.reserve(length, again)
 
     def setResponseCode(self, status: int) -> None:
-        """Set the HTTP response's status code."""
         self._response_status = status
 
     def setHeader(self, name: bytes, value: bytes) -> None:

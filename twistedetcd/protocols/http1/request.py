@@ -278,7 +278,6 @@ class Request(SiteRequest):
         self._lifecycle.refresh()
 
     def resumeProducing(self) -> None:
-        """Resume reading the body."""
         self._is_paused_by_application = False
         self._lifecycle.refresh()
 

@@ -30,7 +30,6 @@ class BlockingTLSSocket:
         connection.set_connect_state()
 
     def handshake(self) -> None:
-        """Complete the handshake."""
         self._run(self._connection.do_handshake)
 
     def sendall(self, data: bytes) -> None:
@@ -46,7 +45,6 @@ class BlockingTLSSocket:
         return BytesIO(received)
 
     def close(self) -> None:
-        """Close the socket."""
         self._plain.close()
 
     def _run[ResultT](self, operation: Callable[[], ResultT]) -> ResultT:

@@ -107,7 +107,6 @@ class Peers:
         return since
 
     def is_connected(self, member: int) -> bool:
-        """Return whether a member is connected."""
         return self.active_since(member) is not None
 
     def available_since(self, member: int) -> float | None:

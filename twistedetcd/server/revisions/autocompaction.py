@@ -68,11 +68,9 @@ class AutoCompaction:
         self._log_limiter = LogLimiter(clock)
 
     def start(self) -> None:
-        """Start compacting."""
         self._schedule_poll(FIRST_POLL_SECONDS if self._retention.seconds else self._poll_seconds)
 
     def stop(self) -> None:
-        """Cancel the auto-compaction timer."""
         self._poll_timer.stop()
 
     def _schedule_poll(self, seconds: float) -> None:

@@ -72,7 +72,6 @@ class RevisionAges:
         self._load(times)
 
     def start(self) -> None:
-        """Start sampling."""
         self._timer.repeat(SAMPLE_INTERVAL_SECONDS, self._sample_and_save)
 
     def stop(self) -> None:

@@ -237,7 +237,6 @@ class RevisionSampler:
         self._sample_timer.start_aligned(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
 
     def stop(self) -> None:
-        """Stop sampling the leader's revision."""
         if self._sample_timer.is_pending:
             self._sample_timer.stop()
             self.revision_times.close()

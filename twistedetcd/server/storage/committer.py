@@ -176,7 +176,6 @@ class Committer:
 
     @property
     def state(self) -> CommitterState:
-        """The current state."""
         return self._state
 
     @property

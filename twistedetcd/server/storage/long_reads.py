@@ -136,7 +136,6 @@ class LongReadMonitor:
         self._is_running = True
 
     def stop(self) -> None:
-        """Stop checking."""
         self._is_running = False
         self._timer.stop()
 

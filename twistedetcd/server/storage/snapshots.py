@@ -130,7 +130,6 @@ class RaftSnapshotManager:
         return self._snapshot_and_purge_lock.run(lambda: None)
 
     def snapshot_if_due(self) -> None:
-        """Take a snapshot if it is due."""
         source = self._snapshot_source
         if (
             source.get_applied_index() > self._next_snapshot_index

@@ -44,7 +44,6 @@ class Sampler[Result]:
         self._timer.repeat(SAMPLE_SECONDS, self._sample)
 
     def stop(self) -> None:
-        """Stop measuring."""
         self._timer.stop()
 
     def _sample(self) -> None:

@@ -334,5 +334,4 @@ def encode_in_slices(message: Message) -> Work[list[bytes]]:
 
 
 def encode_compact_json(document: Any) -> bytes:
-    """Encode a value as compact JSON."""
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")
