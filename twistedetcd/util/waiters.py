@@ -1,10 +1,10 @@
-"""Deferreds that wait for one event, and that their callers may cancel independently."""
+"""Deferreds that wait for one event and can be cancelled independently, and other ways to wait."""
 
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
 from twistedetcd.util.twisted_private import has_no_callbacks
@@ -80,3 +80,15 @@ async def run_to_end(step: Deferred[Any], on_cancel: Callable[[], None] = lambda
         except CancelledError:
             on_cancel()
     await ended.wait()
+
+
+async def gather[ResultT](calls: Sequence[Deferred[ResultT]]) -> list[ResultT]:
+    """Return the results of concurrent calls, or raise the first error."""
+    if not calls:
+        return []
+    return await gatherResults(calls, consumeErrors=True).addErrback(_unwrap_first_error)
+
+
+def _unwrap_first_error(failure: Failure) -> Failure:
+    assert isinstance(failure.value, FirstError), "gatherResults wraps every error"
+    return failure.value.subFailure
