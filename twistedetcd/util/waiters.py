@@ -92,3 +92,8 @@ async def gather[ResultT](calls: Sequence[Deferred[ResultT]]) -> list[ResultT]:
 def _unwrap_first_error(failure: Failure) -> Failure:
     assert isinstance(failure.value, FirstError), "gatherResults wraps every error"
     return failure.value.subFailure
+
+
+def timeout_error(error_type: Callable[[str], Exception], problem: str) -> Callable[[object, float], Failure]:
+    """Return a callback for ``addTimeout`` whose error reads, for example, ``no response within 5 s``."""
+    return lambda result, seconds: Failure(error_type(f"{problem} within {seconds:g} s"))

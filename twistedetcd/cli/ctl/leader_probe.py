@@ -6,7 +6,7 @@ stream that requires one.
 """
 
 from enum import StrEnum, auto
-from typing import NamedTuple, NoReturn
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, gatherResults
 
@@ -14,6 +14,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.errors import EtcdError, NoLeaderError, NotSupportedForLearnerError
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.health_pb2 import HealthCheckRequest
+from twistedetcd.util.waiters import timeout_error
 
 HEALTH_WATCH_PATH = "/grpc.health.v1.Health/Watch"
 _NO_CREDENTIALS = {"user": "", "password": "", "auth-jwt-token": ""}
@@ -61,7 +62,7 @@ async def _probe(ctl: Invocation, endpoint: str, channel: IChannel) -> Probe:
     # The channel's own timeout names the cause, but does not cover a member that hangs after connecting.
     seconds = ctl.global_flag_values["command-timeout"] + 1
     try:
-        await responded.addTimeout(seconds, ctl.runtime.reactor, _raise_no_response)
+        await responded.addTimeout(seconds, ctl.runtime.reactor, timeout_error(EtcdError, "no response"))
     except NoLeaderError:
         return Probe(endpoint, Status.NO_LEADER, "It responds, but has no leader.")
     except NotSupportedForLearnerError:
@@ -71,7 +72,3 @@ async def _probe(ctl: Invocation, endpoint: str, channel: IChannel) -> Probe:
     finally:
         call.ended.cancel()
     return Probe(endpoint, Status.HAS_LEADER, "It responds, and has a leader.")
-
-
-def _raise_no_response(result: object, seconds: float) -> NoReturn:
-    raise EtcdError(f"no response within {seconds:g} s")
