@@ -49,6 +49,14 @@ def is_same_file(path: str, status: os.stat_result) -> bool:
         return False
 
 
+def nearest_existing(path: str) -> str:
+    """Return the real path of ``path`` if it exists, or else of its nearest ancestor that does."""
+    path = os.path.realpath(path)
+    while not exists(path):
+        path = os.path.dirname(path)
+    return path
+
+
 def _read_mode(path: str | os.PathLike[str], *, follow_symlinks: bool) -> int | None:
     try:
         return os.stat(path, follow_symlinks=follow_symlinks).st_mode

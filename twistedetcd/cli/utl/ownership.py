@@ -64,9 +64,9 @@ def as_owner(outputs: Sequence[str], inputs: Sequence[str] = (), warns: bool = T
         warns: Whether to print a warning if the process has to stay root.
     """
     with ExitStack() as stack:
-        if not os.geteuid() and (user := User.owner_of(_nearest_existing(outputs[0]))).uid:
+        if not os.geteuid() and (user := User.owner_of(paths.nearest_existing(outputs[0]))).uid:
             code = [sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), __file__]
-            needs = [(_nearest_existing(path), os.W_OK, "write to") for path in outputs]
+            needs = [(paths.nearest_existing(path), os.W_OK, "write to") for path in outputs]
             read_paths = [*(path for source in inputs for path in _with_files(source)), *code]
             needs += [(path, os.R_OK, "read") for path in read_paths if paths.exists(path)]
             if obstacle := _become(user, needs, stack):
@@ -99,13 +99,6 @@ def _has_vanished(path: str) -> bool:
     except OSError as error:
         return isinstance(error, FileNotFoundError)
     return False
-
-
-def _nearest_existing(path: str) -> str:
-    path = os.path.realpath(path)
-    while not paths.exists(path):
-        path = os.path.dirname(path)
-    return path
 
 
 def _store_paths(store: StoreDirectory) -> Iterator[str]:
