@@ -4,9 +4,8 @@ from copy import copy
 from itertools import product
 from unittest.mock import Mock
 
-from tests.backup.timelines import FilesCase, entry
+from tests.backup.timelines import FilesCase, entry, find_histories
 from twistedetcd.backup.catalog import Timeline, find_timelines
-from twistedetcd.backup.histories import find_histories
 from twistedetcd.backup.names import CHECKSUM_SUFFIX
 from twistedetcd.errors import BackupError
 

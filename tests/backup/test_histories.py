@@ -5,8 +5,8 @@ from random import Random
 
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.test_restore import flip_one_bit
+from tests.backup.timelines import find_histories
 from tests.tiers import extended
-from twistedetcd.backup.histories import find_histories
 from twistedetcd.backup.records import HistoryRecord, write_record, write_restore_record
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history

@@ -1,8 +1,8 @@
 """When a restore may skip the timeline of a member that joined just before the loss, with a wrong clock."""
 
 from tests.backup.case import BackupCase
+from tests.backup.timelines import find_histories
 from twistedetcd.apply import request as kinds
-from twistedetcd.backup.histories import find_histories
 from twistedetcd.backup.planning import RestorePoint, plan_restores
 from twistedetcd.errors import BackupError
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest

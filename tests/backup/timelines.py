@@ -1,5 +1,6 @@
 """Writes the files of a timeline one by one, for shapes that a running member would take long to produce."""
 
+from collections.abc import Callable
 from hashlib import sha256
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -7,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.disk.harness import CONFIG
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
-from twistedetcd.backup.histories import BackupHistory
+from twistedetcd.backup.histories import BackupHistory, group_by_history
 from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
     NO_PREDECESSOR,
@@ -17,6 +18,7 @@ from twistedetcd.backup.names import (
 )
 from twistedetcd.backup.records import HistoryRecord, write_record
 from twistedetcd.backup.segments import Segment, encode_segment
+from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.raft.types import Entry
@@ -128,3 +130,8 @@ class FilesCase(SynchronousTestCase):
         for name in list(self.target.names(directory)):
             self.target.delete(directory + name)
         return TimelineFiles(self.target, directory)
+
+
+def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:
+    """Return the histories of all timelines in a target.  ``warn`` receives each unusable file."""
+    return group_by_history([Coverage(timeline, warn) for timeline in find_timelines(target)])

@@ -12,7 +12,6 @@ from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.member_data.wal_selection import must_join_cluster
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
@@ -25,6 +24,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.machine import must_join_cluster
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
 

@@ -7,15 +7,13 @@ other are therefore different histories, even if they have the same ID.  A timel
 history with another only if both have the same client request at the same log index.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import NamedTuple
 
-from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.segments import RequestFingerprint, last_request_fingerprint
-from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.conventions.history import ANCESTORS_MAX
 from twistedetcd.errors import BackupError
@@ -65,11 +63,6 @@ class BackupHistory(NamedTuple):
             last_sequence = timeline.all_segments[-1].sequence if timeline.all_segments else 0
             counts[name] = max(counts.get(name, 0), last_sequence)
         return counts
-
-
-def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:
-    """Return the histories of all timelines in a target.  ``warn`` receives each unusable file."""
-    return group_by_history([Coverage(timeline, warn) for timeline in find_timelines(target)])
 
 
 def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:

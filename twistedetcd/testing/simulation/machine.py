@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.interfaces import IFiles
 from twistedetcd.member_data.initial_cluster import JoinInfo
-from twistedetcd.member_data.wal_selection import must_join_cluster
+from twistedetcd.member_data.wal_selection import is_first_start
 from twistedetcd.schema import KEY
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
@@ -358,3 +359,8 @@ class Machine:
         if self.disk_error is not None and (operation.startswith("sync") or not self._is_only_fsync_failing):
             self.has_had_disk_error = True
             raise OSError(self.disk_error, os.strerror(self.disk_error), path)
+
+
+def must_join_cluster(config: Config, files: IFiles) -> bool:
+    """Return whether the member has no WAL yet and is configured to join an existing cluster."""
+    return config.initial_cluster_state == "existing" and is_first_start(config, files)
