@@ -6,12 +6,7 @@ from twistedetcd.util.trees import OOTreeSet
 
 
 class KeyAttachments:
-    """
-    Maps leases to keys, and keys to leases.  A key has one lease at most.
-
-    Attributes:
-        lease_of: The lease of each key that has one.
-    """
+    """Maps leases to keys, and keys to leases.  A key has one lease at most."""
 
     def __init__(self) -> None:
         self.lease_of: dict[bytes, int] = {}

@@ -72,14 +72,7 @@ class NoPeersFactory:
 
 @implementer(IPeerTransport)
 class ClockConvertingTransport:
-    """
-    A peer transport wrapper that converts timestamps from the transport's clock to the member's.
-
-    Args:
-        transport: The wrapped transport.
-        transport_seconds: The transport's clock.
-        member_seconds: The member's clock.
-    """
+    """A peer transport wrapper that converts timestamps from the transport's clock to the member's."""
 
     def __init__(
         self, transport: Any, transport_seconds: Callable[[], float], member_seconds: Callable[[], float]

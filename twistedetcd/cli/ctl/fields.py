@@ -15,10 +15,6 @@ def format_as_fields(response: Any, is_hex_output: bool) -> Iterable[str] | None
     """
     Format a response in the ``fields`` format.
 
-    Args:
-        response: The response message.
-        is_hex_output: Whether to print IDs in hexadecimal.
-
     Returns:
         The lines, or ``None`` if ``etcdctl`` does not support the format for this response type.
     """

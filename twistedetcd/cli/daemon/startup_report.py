@@ -14,9 +14,6 @@ class StartupStatusReporter:
     twistd reports success before the reactor runs, but a new member opens its files and ports only after
     contacting its peers.  Twisted has no public way to delay the report, so this class takes the pipe out
     of twistd's options.  If it is not there, as with ``--nodaemon``, reports do nothing.
-
-    Args:
-        twistd: The options of twistd.
     """
 
     def __init__(self, twistd: MutableMapping[str, Any]) -> None:

@@ -30,10 +30,6 @@ def open_backend_for_reading(directory: StoreDirectory, location: StoreLocation)
     A backend may have to write in order to open a store, for example to recover from a crash.  If the files
     are not writable, it is then given a copy in the system's temporary directory.
 
-    Args:
-        directory: The member's ``member/snap``.
-        location: Its active store.
-
     Raises:
         ConfigError: The backend is not installed.
         MemberError: The store is missing.

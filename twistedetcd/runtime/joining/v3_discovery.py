@@ -48,11 +48,6 @@ async def register(config: Config, dial: DialFunction, clock: IReactorTime) -> C
     Call this before `twistedetcd.member_data.initial_cluster`, only if ``discovery_token`` is set and
     there is no WAL.  A member that is already registered resumes waiting.
 
-    Args:
-        config: This member's configuration.
-        dial: Connects to the discovery service.
-        clock: Schedules timeouts and retries.
-
     Returns:
         The configuration with ``initial_cluster`` filled in.  The discovery token becomes the
         ``initial_cluster_token``, from which member IDs are derived.

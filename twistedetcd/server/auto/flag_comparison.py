@@ -34,9 +34,6 @@ class FlagComparison:
 
     Peers that are not seeds count too, because any voter can become the leader, which admits empty members.
     Flags change only with a restart, so one response for each connection is enough.
-
-    Args:
-        local_status: Returns this member's status.
     """
 
     def __init__(

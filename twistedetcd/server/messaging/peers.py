@@ -24,9 +24,6 @@ class Peers:
     """
     Keeps the transport's peers equal to the membership, and reports their connections.
 
-    Args:
-        identity: The IDs of this member and of its cluster.
-
     Attributes:
         rpc: Makes and serves peer RPCs.
         urls: The peer URLs that the transport has, by member ID. Read-only.

@@ -68,12 +68,7 @@ class ReplacementStore(Protocol):
 
 
 class StagedStore:
-    """
-    A replacement store and its open backend.
-
-    Attributes:
-        files: The store's files.
-    """
+    """A replacement store and its open backend."""
 
     _log = Logger()
 
