@@ -75,7 +75,7 @@ class AutoNetwork:
 
 
 class _DialListener(ConnectionOwner):
-    """Notices and refuses handshakes in the native peer protocol."""
+    """Notices and refuses handshakes in the native peer protocol.  The dialing member logs the refusal."""
 
     def __init__(self, reactor: Any, responder: WaitingResponder) -> None:
         self._reactor = reactor
@@ -93,9 +93,6 @@ class _DialListener(ConnectionOwner):
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         raise AssertionError("every handshake is refused")
-
-    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
-        return  # the dialing member logs the refusal
 
 
 class _WaitingRoot(PeerRoot):
