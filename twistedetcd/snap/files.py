@@ -8,6 +8,7 @@ reads from there; the keys are in the backend.
 import os.path
 import re
 from collections.abc import Iterator
+from contextlib import closing
 
 from zope.interface import implementer
 
@@ -43,13 +44,10 @@ class SnapshotFiles:
         data = encode_snapshot(snapshot)
         temporary = self._snapshot_path(_TEMPORARY_FILE_NAME)
         self._file_system.remove(temporary)
-        file = self._file_system.open(temporary, create=True)
-        try:
+        with closing(self._file_system.open(temporary, create=True)) as file:
             file.write(0, encode_snapshot_envelope(SnapshotEnvelope(crc32c(data), data)))
             if self._is_fsync_enabled:
                 file.sync()
-        finally:
-            file.close()
         self._file_system.rename(
             temporary, self._snapshot_path(_snapshot_file_name(snapshot.index, snapshot.term))
         )
@@ -87,11 +85,8 @@ class SnapshotFiles:
         return self._read_snapshot_file(self._snapshot_path(_snapshot_file_name(index, term)))
 
     def _read_snapshot_file(self, path: str) -> Snapshot:
-        file = self._file_system.open(path)
-        try:
+        with closing(self._file_system.open(path)) as file:
             content = file.read(0, file.size())
-        finally:
-            file.close()
         envelope = decode_snapshot_envelope(content)
         if not envelope.crc or not envelope.data:
             raise ValueError("the snapshot file is empty")
@@ -101,12 +96,9 @@ class SnapshotFiles:
 
     def _rewrite_and_fsync_file(self, path: str) -> None:
         """Rewrite and fsync a file in place, which works even on a full disk."""
-        file = self._file_system.open(path)
-        try:
+        with closing(self._file_system.open(path)) as file:
             file.write(0, file.read(0, file.size()))
             file.sync()
-        finally:
-            file.close()
         self._file_system.sync_directory(self._directory)
 
     def list(self) -> list[tuple[int, int]]:

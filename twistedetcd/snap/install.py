@@ -8,6 +8,7 @@ repeated, so the snapshot file must be kept until then.
 """
 
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from typing import Final
 
 from twistedetcd.errors import BackendError, SnapshotImageError
@@ -128,11 +129,8 @@ def _generate_write_batches(
 
 
 def _list_buckets(backend: IBackend) -> list[bytes]:
-    view = backend.read()
-    try:
+    with closing(backend.read()) as view:
         return view.buckets()
-    finally:
-        view.close()
 
 
 def _next_keys_to_delete(
@@ -141,8 +139,7 @@ def _next_keys_to_delete(
     """Return a bucket's first keys within the limits, except the key that marks a snapshot installation."""
     keys: list[bytes] = []
     size = 0
-    view = backend.read()
-    try:
+    with closing(backend.read()) as view:
         for key, value in view.range(bucket, b"", None):
             if (bucket, key) == (META, INSTALLING_SNAPSHOT_INDEX):
                 continue
@@ -150,6 +147,4 @@ def _next_keys_to_delete(
             size += len(key) + len(value)
             if len(keys) == operations_max or size >= bytes_max:
                 break
-    finally:
-        view.close()
     return keys

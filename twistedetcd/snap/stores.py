@@ -72,11 +72,8 @@ class DBSnapshotStore:
             MemberError: The required snapshot is missing or unusable.
         """
         self._snapshot_files.clear()
-        view = backend.read()
-        try:
+        with closing(backend.read()) as view:
             index = partially_installed_index(view)
-        finally:
-            view.close()
         if index is None and snapshot_index > applied_index and snapshot_index in self._snapshot_files.list():
             index = snapshot_index
         if index is not None:

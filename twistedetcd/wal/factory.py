@@ -1,6 +1,7 @@
 """The default WAL plugin, ``--wal segments``, which uses etcd's file format."""
 
 import os.path
+from contextlib import closing
 from typing import Any, ClassVar
 
 from twisted.plugin import IPlugin
@@ -28,11 +29,8 @@ class SegmentsFactory:
 
     def check_free(self, files: IFiles, directory: str) -> None:
         newest = list_segments(files, directory)[-1]
-        file = files.open(os.path.join(directory, str(newest)))
-        try:
+        with closing(files.open(os.path.join(directory, str(newest)))) as file:
             lock_segment(file)
-        finally:
-            file.close()
 
     def snapshots(self, files: IFiles, directory: str) -> set[tuple[int, int]]:
         return committed_snapshots(files, directory)

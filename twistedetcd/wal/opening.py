@@ -2,6 +2,7 @@
 
 import os.path
 from collections.abc import Sequence
+from contextlib import closing
 from typing import NamedTuple
 
 from twistedetcd.errors import WALError
@@ -175,15 +176,12 @@ def _truncate_torn_tail(files: IFiles, directory: str, file: IFile, path: str, o
     copy_path = f"{path}.broken"
     # The backup is durable before the truncation: if this was damage after all, it is the only copy.
     files.remove(copy_path)
-    copy = files.open(copy_path, create=True)
-    try:
+    with closing(files.open(copy_path, create=True)) as copy:
         position = 0
         while piece := file.read(position, READ_WINDOW_BYTES):
             copy.write(position, piece)
             position += len(piece)
         copy.sync()
-    finally:
-        copy.close()
     files.sync_directory(directory)
     file.truncate(offset)
     return copy_path

@@ -300,9 +300,6 @@ def verify(
     reader.applied_index, reader.is_entry_needed = applied_index, keep
     for name in names:
         path = os.path.join(directory, str(name))
-        file = files.open(path)
-        try:
+        with closing(files.open(path)) as file:
             reader.replay_segment(file, path, name == names[-1])
-        finally:
-            file.close()
     return reader.finish(directory)
