@@ -6,9 +6,10 @@ from functools import lru_cache
 from twistedetcd.protocols.http2.hpack import Header
 
 _PSEUDO_HEADERS = frozenset((b":method", b":scheme", b":path", b":authority"))
-_CONNECTION_SPECIFIC_HEADERS = frozenset(
+CONNECTION_SPECIFIC_HEADERS = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
+"""Fields that HTTP/2 does not have (RFC 9113, 8.2.2)."""
 _HEADER_NAMES_CACHE_SIZE = 256
 _CACHEABLE_HEADER_COUNT_MAX = 64  # longer lists of header names are not cached
 _CONTENT_LENGTH_DIGITS_MAX = 18
@@ -79,7 +80,7 @@ def _find_name_list_error(names: tuple[bytes, ...]) -> str | None:
 
 
 def _find_header_name_error(name: bytes) -> str | None:
-    if name in _CONNECTION_SPECIFIC_HEADERS:
+    if name in CONNECTION_SPECIFIC_HEADERS:
         return "connection-specific header"
     return None if _HEADER_NAME_PATTERN.fullmatch(name) else "malformed header name"
 
