@@ -177,11 +177,8 @@ class GRPCProtocol(Protocol):
         if self.grpc.response_buffers.has_waiters:
             self._schedule_postponed_reads()  # the client may have cancelled calls with unread responses
         draining = self._drain_started_at is not None and not self.grpc.http2.draining
-        if (
-            draining
-            and self._drain_started_at is not None
-            and now - self._drain_started_at > DRAIN_PING_TIMEOUT_SECONDS
-        ):
+        drain_seconds = 0.0 if self._drain_started_at is None else now - self._drain_started_at
+        if draining and drain_seconds > DRAIN_PING_TIMEOUT_SECONDS:
             self.grpc.finish_draining()
         if not self._is_reading_enabled and not self._is_write_blocked:
             self._keepalive_tracker.last_activity_at = now  # the silence is ours: reading is paused

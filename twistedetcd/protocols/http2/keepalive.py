@@ -11,6 +11,7 @@ whereas TCP keepalive detects only a dead machine.
 
 from dataclasses import dataclass
 from enum import Enum
+from math import inf
 
 from twistedetcd.protocols.http2.floods import FloodRateLimit, TokenBuckets
 from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
@@ -127,7 +128,7 @@ class ConnectionLifetime:
         self._ping_sent_at: float | None = None
         self._idle_since: float | None = now
         spread = 1 + MAX_AGE_JITTER_FRACTION * (2 * (number * _GOLDEN_RATIO % 1) - 1)
-        self._max_age_deadline = None if policy.age_seconds is None else now + policy.age_seconds * spread
+        self._max_age_deadline = inf if policy.age_seconds is None else now + policy.age_seconds * spread
         self._is_draining = False
 
     def check(self, now: float, has_calls: bool) -> KeepaliveAction:
@@ -155,26 +156,20 @@ class ConnectionLifetime:
             due = [self.last_activity_at + max(policy.interval_seconds, PING_INTERVAL_SECONDS_MIN)]
         else:
             due = [self._ping_sent_at + policy.timeout_seconds]
-        if self._max_age_deadline is not None:
-            if not self._is_draining:
-                due.append(self._max_age_deadline)
-            elif policy.age_grace_seconds is not None:
-                due.append(self._max_age_deadline + policy.age_grace_seconds)
+        if not self._is_draining:
+            due.append(self._max_age_deadline)
+        elif policy.age_grace_seconds is not None:
+            due.append(self._max_age_deadline + policy.age_grace_seconds)
         if not self._is_draining and self._idle_since is not None and policy.idle_seconds is not None:
             due.append(self._idle_since + policy.idle_seconds)
         return min(due)
 
     def _check_age_and_idle_limits(self, now: float) -> KeepaliveAction:
         policy = self._keepalive_policy
-        old = self._max_age_deadline is not None and now >= self._max_age_deadline
+        old = now >= self._max_age_deadline
         if self._is_draining:
             grace = policy.age_grace_seconds
-            if (
-                old
-                and grace is not None
-                and self._max_age_deadline is not None
-                and now >= self._max_age_deadline + grace
-            ):
+            if old and grace is not None and now >= self._max_age_deadline + grace:
                 return KeepaliveAction.ABORT
             return KeepaliveAction.KEEP_OPEN
         idle = (
