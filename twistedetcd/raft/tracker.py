@@ -21,8 +21,6 @@ class ProgressTracker:
     def voters(self) -> list[int]:
         """Return the sorted IDs of all voters, incoming and outgoing."""
         configuration = self.configuration
-        if not configuration.voters_outgoing:
-            return list(configuration.voters)
         return sorted({*configuration.voters, *configuration.voters_outgoing})
 
     def is_single_voter(self) -> bool:

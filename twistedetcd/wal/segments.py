@@ -258,9 +258,5 @@ class SegmentPreallocator:
 
     def _notify_preallocation_waiter(self, result: IFile | Failure) -> None:
         waiter, self._preallocation_waiter = self._preallocation_waiter, None
-        if waiter is None:
-            return
-        if isinstance(result, Failure):
-            waiter.errback(result)
-        else:
+        if waiter is not None:
             waiter.callback(result)

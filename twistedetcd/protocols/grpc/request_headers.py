@@ -48,10 +48,7 @@ class RequestParser:
     """Parses header lists into requests. ``terms`` turns their metadata into ``request.terms``."""
 
     def __init__(
-        self,
-        methods: Mapping[bytes, Method],
-        terms: Callable[[Request], Any] | None,
-        counters: CallCounters | None = None,
+        self, methods: Mapping[bytes, Method], terms: Callable[[Request], Any] | None, counters: CallCounters
     ) -> None:
         self._methods_by_path = methods
         self._parse_terms = terms
@@ -66,9 +63,8 @@ class RequestParser:
         request = Request(method.unary, method.stream, encoding, tuple(headers), refusal)
         if self._parse_terms is not None:
             request = request._replace(terms=self._parse_terms(request))
-        if self._call_counters is not None:  # last, because the label may depend on ``terms``
-            request = request._replace(calls=self._call_counters.counts_for_request(request))
-        return request
+        # Last, because the label may depend on ``terms``.
+        return request._replace(calls=self._call_counters.counts_for_request(request))
 
     def _find_header_refusal(
         self, headers: list[Header], fields: Mapping[bytes, bytes], encoding: bytes

@@ -88,7 +88,7 @@ class RequestHeaderReader:
             ConnectionFaultError: The block cannot be decoded.
             StreamFaultError: The headers are not a valid request.
         """
-        headers = self._decode_header_block(stream_id, block)
+        headers = self.decode_header_block(stream_id, block)
         per_call_value = None
         if self._parse_per_call_header is not None:
             value = self._pop_per_call_header(headers)
@@ -117,16 +117,6 @@ class RequestHeaderReader:
             self._cache_by_header_list(fields, parsed)
         return parsed
 
-    def read_trailers(self, stream_id: int, block: bytes) -> list[Header]:
-        """
-        Decode trailers.  Even ignored trailers must be decoded, to keep the dynamic table in sync.
-
-        Raises:
-            ConnectionFaultError: The block cannot be decoded.
-            StreamFaultError: The list is too large.
-        """
-        return self._decode_header_block(stream_id, block)
-
     def _pop_per_call_header(self, headers: list[Header]) -> bytes | None:
         """
         Remove and return the per-call header, such as ``grpc-timeout``, which would defeat caching.
@@ -145,7 +135,14 @@ class RequestHeaderReader:
                 return value
         return None
 
-    def _decode_header_block(self, stream_id: int, block: bytes) -> list[Header]:
+    def decode_header_block(self, stream_id: int, block: bytes) -> list[Header]:
+        """
+        Decode headers or trailers.  Even ignored trailers must be decoded, to keep the dynamic table in sync.
+
+        Raises:
+            ConnectionFaultError: The block cannot be decoded.
+            StreamFaultError: The list is too large.
+        """
         decoder = self._hpack_decoder
         try:
             return decoder.decode(block)
