@@ -42,10 +42,8 @@ class LargeRevisionTracker:
         puts = sorted(key for _, key, record in changes if record is not None)
         deletes = sorted(key for _, key, record in changes if record is None)
         for keys in filter(None, (puts, deletes)):
-            self._lowest_key, self._highest_key = (
-                min(self._lowest_key, keys[0]),
-                max(self._highest_key, keys[-1]),
-            )
+            self._lowest_key = min(self._lowest_key, keys[0])
+            self._highest_key = max(self._highest_key, keys[-1])
         self._affected_groups.update(dict.fromkeys(interests.touched(puts, deletes)))
 
     def take_affected_groups(self, added_groups: list[WatchGroup]) -> Iterator[WatchGroup]:

@@ -291,9 +291,8 @@ def _end_stalled_readers(
     """Free memory of a whole port, for which gRPC streams and HTTP/1.1 connections compete alike."""
     stalled: list[tuple[Call | ConnectionBacklog, UnreadOutput]]
     stalled = [stream for connection in connections for stream in connection.stalled_streams()]
-    stalled += [
-        (backlog, backlog) for backlog in backlogs if backlog.may_be_ended
-    ]  # It is both stream and queue.
+    # A backlog is both stream and queue.
+    stalled += [(backlog, backlog) for backlog in backlogs if backlog.may_be_ended]
     for stream in choose_streams_to_end(stalled, needed_bytes):
         if isinstance(stream, ConnectionBacklog):
             stream.end()

@@ -28,11 +28,9 @@ def restore(state: ConfState, last_index: int, window: Inflights) -> tuple[ConfS
     Raises:
         ConfChangeError: No sequence of valid changes produces this configuration.
     """
-    add, add_learner, remove = (
-        ConfChangeType.ADD_NODE,
-        ConfChangeType.ADD_LEARNER_NODE,
-        ConfChangeType.REMOVE_NODE,
-    )
+    add = ConfChangeType.ADD_NODE
+    add_learner = ConfChangeType.ADD_LEARNER_NODE
+    remove = ConfChangeType.REMOVE_NODE
     changer = ConfChanger(ConfState(), {}, last_index, window)
     incoming = [ConfChangeSingle(add, member) for member in state.voters]
     incoming += [ConfChangeSingle(add_learner, member) for member in state.learners]

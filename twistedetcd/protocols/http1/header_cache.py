@@ -129,12 +129,8 @@ class CachedHeadersRequest:
             self._encoded_response_headers,
         )
         # Release both now: the caller may keep this object alive until the next garbage collection.
-        body, rest, self._response_body, self.trailing_data = (
-            self._response_body,
-            self.trailing_data,
-            b"",
-            b"",
-        )
+        body, self._response_body = self._response_body, b""
+        rest, self.trailing_data = self.trailing_data, b""
         self._http_channel.send_response(header_block + body, rest)
 
     def connection_lost(self, reason: Failure) -> None:

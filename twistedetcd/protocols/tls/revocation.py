@@ -17,9 +17,8 @@ class RevocationLists:
     def __init__(self, lists: Iterable[x509.CertificateRevocationList] = ()) -> None:
         self._serials_by_issuer: dict[Hashable, set[int]] = defaultdict(set)
         for revocation_list in lists:
-            fields = der.read(
-                revocation_list.tbs_certlist_bytes
-            ).children()  # ``one.issuer`` fails for Latin-1
+            # ``revocation_list.issuer`` fails for Latin-1.
+            fields = der.read(revocation_list.tbs_certlist_bytes).children()
             _, issuer, *_ = (field for field in fields if field.tag == der.SEQUENCE)
             self._serials_by_issuer[comparable_name(issuer)].update(
                 entry.serial_number for entry in revocation_list
