@@ -47,7 +47,6 @@ _MESSAGE_PREFIX_PATTERN = re.compile(
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Encode one Raft log entry."""
     return encode_entries((entry,))[0]
 
 

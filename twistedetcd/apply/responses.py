@@ -44,13 +44,7 @@ _KVS_TAG_AND_LENGTH = tuple(_KVS_TAG + varint(length) for length in range(_KVS_P
 
 
 class Header:
-    """
-    The encoder of one member's ``ResponseHeader``.
-
-    Args:
-        cluster_id: The cluster ID.
-        member_id: The responding member's ID.
-    """
+    """The encoder of one member's ``ResponseHeader``."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._cluster_and_member_id_fields = (
@@ -101,7 +95,6 @@ def encode_get_response_op(revision: int, record: bytes | None) -> bytes:
 
 
 def encode_length_delimited(tag: bytes, payload: bytes) -> bytes:
-    """Encode a length-delimited protobuf field."""
     length = len(payload)
     return b"%b%b%b" % (tag, _VARINT_BY_LENGTH[length] if length < 4096 else varint(length), payload)
 
@@ -168,7 +161,6 @@ def put_response(header: bytes, previous: bytes | None) -> bytes:
 
 
 def delete_range_response(header: bytes, deleted: int, previous: Sequence[bytes]) -> bytes:
-    """Encode a ``DeleteRangeResponse``."""
     parts = [header]
     if deleted:
         parts += (b"\x10", varint(deleted))

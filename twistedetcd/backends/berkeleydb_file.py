@@ -71,7 +71,6 @@ class RecordFile:
         self.update_file_sizes()
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or ``None``."""
         stored = self._record_tree.get(key)
         return None if stored is None else self._join_value_fragments(key, stored)
 

@@ -38,7 +38,6 @@ class CreationOrder:
         insort(self._queue, (created, key))
 
     def remove(self, key: bytes) -> None:
-        """Remove a key that was deleted."""
         created = self._created_by_key.pop(key)
         del self._queue[bisect_left(self._queue, (created, key))]
 

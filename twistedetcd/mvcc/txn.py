@@ -225,7 +225,6 @@ class WriteTransaction:
 
     @property
     def compact_revision(self) -> int:
-        """The store's compact revision."""
         return self._store.compact_revision
 
     def range(

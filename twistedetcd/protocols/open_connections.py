@@ -55,7 +55,6 @@ class OpenConnections:
         return len(self._connections)
 
     def add(self, connection: Connection) -> None:
-        """Record that a connection is open."""
         self._connections[connection] = None
 
     def remove(self, connection: Connection) -> None:

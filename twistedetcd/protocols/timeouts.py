@@ -20,9 +20,6 @@ class TimeoutScheduler:
     """
     Tracks which of a port's connections need a timeout check in each round.
 
-    Args:
-        now: The current time, in seconds.
-
     Attributes:
         connections_to_check: The connections to check in this round.
     """

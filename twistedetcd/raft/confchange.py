@@ -199,7 +199,6 @@ class ConfChanger:
             self._progress_by_member.pop(member, None)
 
     def _check_conf_invariants(self) -> None:
-        """Check the configuration's invariants."""
         members = self._progress_by_member
         for member in sorted(self._voters | self._voters_outgoing | self._learners | self._learners_next):
             if member not in members:

@@ -63,7 +63,6 @@ class RaftLog:
         return unstable.offset + len(unstable.entries) - 1
 
     def last_term(self) -> int:
-        """Return the term at the last index."""
         return self.term(self.last_index())
 
     def term(self, index: int) -> int:

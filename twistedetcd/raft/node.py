@@ -92,12 +92,10 @@ class RawNode:
 
     @property
     def id(self) -> int:
-        """The id of this member."""
         return self._raft.id
 
     @property
     def role(self) -> Role:
-        """The role of this member."""
         return self._raft.role
 
     @property
@@ -107,7 +105,6 @@ class RawNode:
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self._raft.term
 
     @property
@@ -492,5 +489,4 @@ class RawNode:
     # Status.
 
     def status(self) -> Status:
-        """Return the current status of this member."""
         return status_of(self._raft)

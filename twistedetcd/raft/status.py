@@ -23,7 +23,6 @@ class Status(NamedTuple):
 
 
 def status_of(raft: Raft) -> Status:
-    """Return the current status of ``raft``."""
     is_leader = raft.role is Role.LEADER
     return Status(
         raft.id,

@@ -80,15 +80,12 @@ class MemoryStorage:
         self._entries: list[Entry] = []
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return the saved hard state and cluster configuration."""
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, state: HardState) -> None:
-        """Store the Raft hard state that `initial_state` returns."""
         self._hard_state = state
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
-        """Return the Raft log entries in a half-open index range, up to a size limit."""
         base = self._compacted_index + 1
         if low < base:
             raise LogCompactedError
@@ -104,7 +101,6 @@ class MemoryStorage:
             count *= 4
 
     def term(self, index: int) -> int:
-        """Return the term of the Raft log entry at an index."""
         position = index - self._compacted_index - 1
         if position < 0:
             if position == -1:
@@ -115,11 +111,9 @@ class MemoryStorage:
         return self._entries[position].term
 
     def first_index(self) -> int:
-        """Return the index of the first Raft log entry that has not been compacted."""
         return self._compacted_index + 1
 
     def last_index(self) -> int:
-        """Return the index of the last Raft log entry."""
         return self._compacted_index + len(self._entries)
 
     def snapshot(self) -> Snapshot:

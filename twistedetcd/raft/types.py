@@ -106,7 +106,6 @@ class ConfChangeV2(NamedTuple):
     context: bytes = b""
 
     def as_v2(self) -> ConfChangeV2:
-        """Return this change, which is already a `ConfChangeV2`."""
         return self
 
 
@@ -119,7 +118,6 @@ class ConfChange(NamedTuple):
     context: bytes = b""
 
     def as_v2(self) -> ConfChangeV2:
-        """Convert this change to the equivalent `ConfChangeV2`."""
         return ConfChangeV2(changes=(ConfChangeSingle(self.type, self.node_id),), context=self.context)
 
 

@@ -44,7 +44,6 @@ class HeaderCache:
         return self._entries_by_header_block.get((header_block, is_secure))
 
     def add(self, header_block: bytes, is_secure: bool, entry: HeaderCacheEntry) -> None:
-        """Cache an entry for these request headers."""
         if len(self._entries_by_header_block) >= HEADER_CACHE_ENTRIES_MAX:
             self._entries_by_header_block.clear()
         self._entries_by_header_block[header_block, is_secure] = entry
@@ -65,10 +64,6 @@ class Connection(Protocol):
 class CachedHeadersRequest:
     """
     A request with cached headers.  It implements the part of `twisted.web`'s request that an API needs.
-
-    Args:
-        entry: The cache entry.
-        http_channel: Sends the response.
 
     Attributes:
         received: Whether the body is complete.

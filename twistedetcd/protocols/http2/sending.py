@@ -44,9 +44,6 @@ class FrameSender:
     The output buffer and open streams of a connection.
 
     Sending on a closed stream, which is no longer in ``streams``, does nothing.
-
-    Args:
-        streams_max: The maximum number of concurrent streams.
     """
 
     # Beyond 30 attributes, CPython gives each connection a dictionary of its own, which is slower.

@@ -45,11 +45,9 @@ class SystemResolver:
         self._thread_slots = DeferredSemaphore(LOOKUP_THREADS_MAX)
 
     def reverse_lookup(self, address: str) -> Awaitable[Sequence[str]]:
-        """Look up the hostnames of an IP address (reverse DNS)."""
         return self._look_up_in_thread(_blocking_reverse_lookup, address)
 
     def forward_lookup(self, name: str) -> Awaitable[Sequence[str]]:
-        """Resolve a hostname to its IP addresses."""
         return self._look_up_in_thread(_blocking_forward_lookup, name)
 
     def _look_up_in_thread(self, look_up: Callable[[str], list[str]], host: str) -> Awaitable[Sequence[str]]:

@@ -77,7 +77,6 @@ class VerifyingHTTPSHandler(HTTPSHandler):
         self._tls = tls
 
     def https_open(self, req: Request) -> HTTPResponse:
-        """Send a request, and return its response."""
         try:
             connection = self._tls.new_connection(urlsplit(req.full_url).hostname or "")
         except TLSFileError as error:

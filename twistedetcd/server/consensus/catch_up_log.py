@@ -114,11 +114,9 @@ class CatchUpLog:
     # Raft's view.
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return the saved hard state and cluster configuration."""
         return self.memory.initial_state()
 
     def snapshot(self) -> Snapshot:
-        """Return the latest raft snapshot."""
         return self.memory.snapshot()
 
     def first_index(self) -> int:
@@ -126,7 +124,6 @@ class CatchUpLog:
         return self._log_files[0].first_index if self._log_files else self.memory.first_index()
 
     def last_index(self) -> int:
-        """Return the index of the last entry."""
         return self.memory.last_index()
 
     def term(self, index: int) -> int:

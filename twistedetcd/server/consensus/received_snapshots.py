@@ -69,7 +69,6 @@ class ReceivedSnapshots:
             self.discard_if_unwanted(earlier)
 
     def take_postponed(self) -> Message:
-        """Remove and return the postponed snapshot's message."""
         message, self.postponed = self.postponed, None
         assert message is not None, "no snapshot is postponed"
         return message

@@ -153,7 +153,6 @@ class WriteWindow:
         return self._waiting_bytes >= waiting_bytes
 
     def lane_for(self, kind: str, size: int) -> WindowLane:
-        """Return the lane of a write."""
         if kind in AUTH_CHANGE_KINDS:
             return self.auth_changes
         return self.large if size > SMALL_WRITE_BYTES_MAX else self.small
