@@ -8,6 +8,7 @@ store's checksum before its last page, so a snapshot of a damaged store is never
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from heapq import merge
 from typing import Final
 
 from twistedetcd.interfaces import Batch, IReadTransaction, Work
@@ -113,19 +114,6 @@ def _merge_record_overrides(
     pairs: Iterator[KeyValuePair], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[KeyValuePair]:
     """Merge ``changes`` into a bucket's sorted pairs; ``None`` deletes a key."""
-    pending = sorted(changes.items(), reverse=True)
-    for key, value in pairs:
-        while pending and pending[-1][0] < key:
-            yield from _pair_unless_deleted(pending.pop())
-        if pending and pending[-1][0] == key:
-            yield from _pair_unless_deleted(pending.pop())
-        else:
-            yield key, value
-    for change in reversed(pending):
-        yield from _pair_unless_deleted(change)
-
-
-def _pair_unless_deleted(change: tuple[bytes, bytes | None]) -> Iterator[KeyValuePair]:
-    key, value = change
-    if value is not None:
-        yield key, value
+    unchanged = (pair for pair in pairs if pair[0] not in changes)
+    written = sorted((key, value) for key, value in changes.items() if value is not None)
+    yield from merge(unchanged, written)
