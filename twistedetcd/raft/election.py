@@ -173,5 +173,5 @@ def _on_election_won(raft: Raft) -> None:
     raft.become_leader()
     # Committing this entry commits older terms' entries: copies of those alone do not suffice (paper, 5.4.2).
     append_as_leader(raft, [Entry(raft.term, raft.log.last_index() + 1)])
-    raft.trace_became_leader()
+    raft.trace_role_change("leader")
     broadcast_append(raft)

@@ -155,7 +155,7 @@ class Raft:
         """Become a follower of ``lead`` in ``term``; ``lead`` is `NO_MEMBER` if the leader is unknown."""
         self.reset(term)
         self.lead, self.role = lead, Role.FOLLOWER
-        self._trace_role_change("follower")
+        self.trace_role_change("follower")
 
     def become_candidate(self) -> None:
         """Become a candidate: increment the term and vote for this member."""
@@ -163,7 +163,7 @@ class Raft:
             raise InvariantError("a leader cannot become a candidate")
         self.reset(self.term + 1)
         self.vote, self.role = self.id, Role.CANDIDATE
-        self._trace_role_change("candidate")
+        self.trace_role_change("candidate")
 
     def become_pre_candidate(self) -> None:
         """Become a pre-candidate, without changing the term, vote or timers."""
@@ -171,7 +171,7 @@ class Raft:
             raise InvariantError("a leader cannot become a pre-candidate")
         self.tracker.votes.clear()
         self.lead, self.role = NO_MEMBER, Role.PRE_CANDIDATE
-        self._trace_role_change("pre-candidate")
+        self.trace_role_change("pre-candidate")
 
     def become_leader(self) -> None:
         """Become leader.  The caller appends the no-op entry that commits entries from earlier terms."""
@@ -184,10 +184,6 @@ class Raft:
         own_progress.recent_active = True
         # There may be a membership change in the part of the log that is not applied yet.
         self.pending_conf_index = self.log.last_index()
-
-    def trace_became_leader(self) -> None:
-        """Log that this member became leader; called after it has appended the term's first entry."""
-        self._trace_role_change("leader")
 
     def reset(self, term: int) -> None:
         """Reset timers, progress and pending reads for a new role; a new term also clears the vote."""
@@ -210,7 +206,7 @@ class Raft:
         self.read_index_queue = ReadIndexQueue()
         self.deferred_reads = []
 
-    def _trace_role_change(self, role: str) -> None:
+    def trace_role_change(self, role: str) -> None:
         if self.trace:
             text = "{id:x} became {role} at term {term}"
             self.trace("INFO", text, id=self.id, role=role, term=self.term)
