@@ -2,6 +2,7 @@
 
 import copy
 import threading
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 from unittest import mock
@@ -13,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
+from tests.garbage import stop_collector
 from tests.server.harness import MemberHarness
 from tests.tiers import extended
 from twistedetcd.api.channel import InProcessChannel
@@ -591,6 +593,20 @@ class LeaseTests(ClientCase):
         self.result(leading.resign())
         self.result(waiting)
         self.assertEqual(b"two", self.result(observing.__anext__()).value)  # type: ignore[arg-type]
+
+    def test_internal_watch_that_meets_a_compaction_is_freed_without_the_collector(self) -> None:
+        for _ in range(3):
+            revision = self.result(self.client.put(b"a", b"1"))
+        self.result(self.client.compact(revision))
+        stop_collector(self)
+
+        async def wait_for_change() -> weakref.ref[Watch]:
+            with self.client._watch_after(1, b"a") as watch:
+                await watch.next()
+                self.fail("the watch began before the compaction")
+            return weakref.ref(watch)
+
+        self.assertIsNone(self.result(wait_for_change())())
 
     def test_closing_a_waiting_coroutine_releases_its_lock(self) -> None:
 

@@ -1,7 +1,7 @@
 """The part of the client on which locks, elections, mirrors, transactions and recipes are built."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from random import SystemRandom
 from typing import Any, Protocol
 
@@ -46,6 +46,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
     WatchCreateRequest,
 )
+from twistedetcd.util.tracebacks import drop_traceback
 
 KV_SERVICE = "/etcdserverpb.KV/"
 RANGE_PATH, PUT_PATH = KV_SERVICE + "Range", KV_SERVICE + "Put"
@@ -303,8 +304,9 @@ class CoreClient(AdminClient):
         watch = Watch(self.channel, self.clock, request, reached_revision=revision)
         self._register_for_close(watch._watch_stream)
         try:
-            with suppress(CompactedError):
-                yield watch
+            yield watch
+        except CompactedError as error:
+            drop_traceback(error)
         finally:
             watch.cancel()
 
