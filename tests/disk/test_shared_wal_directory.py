@@ -78,7 +78,7 @@ class SharedDirectoryTests(SynchronousTestCase):
         watch = DirectoryWatch(config, DataDirectory(config.data_dir, WAL_DIR, files))
         with self.assertRaises(OSError), holding_creation_lock(files, WAL_DIR, lambda: False):
             raise OSError(errno.ENOSPC, "No space left on device")
-        watch.require_unchanged()
+        watch.require_unchanged()  # must not raise
 
     def test_plugin_finds_no_name_that_could_be_its_own_in_a_new_directory(self):
         create, names = SegmentsFactory.create, []

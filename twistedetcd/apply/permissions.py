@@ -106,7 +106,7 @@ class Permissions:
                 raise PermissionDeniedError
 
     def check_keys(self, caller: Caller, keys: Sequence[bytes], access: Access) -> None:
-        """Require ``access`` to each of ``check_keys``, which must be sorted."""
+        """Require ``access`` to each of ``keys``, which must be sorted."""
         if self._auth_store.is_root(caller) or not keys:
             return
         for start, end in self._auth_store.denied_ranges(caller, access):

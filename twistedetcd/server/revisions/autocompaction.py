@@ -103,8 +103,7 @@ class AutoCompaction:
         log_event(self._log.info, "completed auto compaction", revision=revision)
 
     def _on_failed(self, revision: int, code: Code, message: str) -> None:
-        """Log a failed compaction, which the next poll retries."""
         if message == CompactedError.message:  # a client has already compacted this revision
             self._on_compacted(revision)
-        elif self._log_limiter.should_log("compaction", message):
+        elif self._log_limiter.should_log("compaction", message):  # The next poll retries.
             log_event(self._log.warn, "failed auto compaction", revision=revision, error=message)
