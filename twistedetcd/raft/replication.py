@@ -84,6 +84,8 @@ def send_append(
 
     Args:
         raft: A leader.
+        to: The member to send to.
+        progress: That member's progress.
         send_if_empty: Send even without entries, to probe or to convey the commit index.
         with_entries: Whether the append may carry entries.
 

@@ -259,4 +259,4 @@ class SegmentPreallocator:
     def _notify_preallocation_waiter(self, result: IFile | Failure) -> None:
         waiter, self._preallocation_waiter = self._preallocation_waiter, None
         if waiter is not None:
-            waiter.callback(result)
+            waiter.callback(result)  # a Failure runs the errbacks
