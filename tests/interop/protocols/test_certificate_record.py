@@ -155,6 +155,11 @@ class RecordTests(SynchronousTestCase):
     def test_record_is_what_etcd_and_the_release_answer(self):
         if reference_series() != "3.6":
             raise SkipTest("the certificate record needs etcd 3.6: set ETCD")
+        about = dict(line.split(": ", 1) for line in run(reference_etcd(), "--version").splitlines())
+        go_series = ".".join(about["Go Version"].split(".")[:2])
+        if not os.environ.get("RECORD_CERTIFICATES") and f", {go_series}." not in verdicts.RECORD.read_text():
+            # Go's library gives the verdicts. 1.27, unlike 1.26, rejects a UniversalString in a subject.
+            raise SkipTest(f"the certificate record is not for {go_series}: set ETCD to a release binary")
         cases, directory = all_cases(), self.mktemp()
         if os.environ.get("RECORD_CERTIFICATES") or verdicts.has_recorded_libraries():
             released = self.released_verdicts()
@@ -165,7 +170,6 @@ class RecordTests(SynchronousTestCase):
         answers = [verdict for batch in batches for verdict in self.etcd_verdicts(batch)]
         found = {title: (etcd, released[title]) for title, etcd in zip(cases, answers, strict=True)}
         if os.environ.get("RECORD_CERTIFICATES"):
-            about = dict(line.split(": ", 1) for line in run(reference_etcd(), "--version").splitlines())
             header = verdicts.HEADER.format(version=f"etcd {about['etcd Version']}, {about['Go Version']}")
             rows = (f"{' '.join(pair)} {title}\n" for title, pair in found.items())
             verdicts.RECORD.write_text(header + verdicts.LIBRARIES + "".join(rows))
