@@ -53,7 +53,11 @@ class RevisionHistory:
 
     def follow(self, process: MemberProcess) -> None:
         """Record the changes of a member that is about to start."""
-        ChangeListener(self, process)
+        assert process.assembly is not None, "the member must be initialized"
+        # A member can stop with revisions in its store whose events it has yet to deliver.
+        stored = process.assembly.member.store.revision
+        reported = max(self._changes_by_revision, default=stored)
+        ChangeListener(self, process, min(stored, reported) + 1)
         starting = {other: at for other, at in self._revision_at_start.items() if not other.has_exited}
         self._revision_at_start = {**starting, process: self.revision}
 
@@ -88,12 +92,14 @@ class ChangeListener:
 
     ready = True
 
-    def __init__(self, revision_history: RevisionHistory, process: MemberProcess) -> None:
+    def __init__(
+        self, revision_history: RevisionHistory, process: MemberProcess, start_revision: int
+    ) -> None:
         assert process.assembly is not None, "the member must be initialized"
         self._revision_history = revision_history
         self._member_process = process
         self._watches = process.assembly.member.watches
-        self._watches.watch(b"\0", b"", self)
+        self._watches.watch(b"\0", b"", self, start_revision)
 
     def changed(self, watches: Sequence[Any], batch: Any) -> Sequence[Any]:
         """Record a batch of watch events, unless the member has crashed."""
