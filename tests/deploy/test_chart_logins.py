@@ -9,11 +9,11 @@ from twistedetcd import __version__
 
 
 class LoginTests(InstallingCase):
-    def check_upgrade_from_the_last_release(self, *values: str) -> None:
-        self.install_last_release("replicas=1", *values)
+    def check_upgrade_from_the_last_release(self, installed_value: str, *upgrade_flags: str) -> None:
+        self.install_last_release("replicas=1", installed_value)
         self.etcdctl("put", "load/1", "value")
         [(command, _)] = steps_of("kubernetes.md", "Upgrading")
-        self.sandbox.run(*shlex.split(command), "--set=image.repository=twistedetcd")
+        self.sandbox.run(*shlex.split(command), "--set=image.repository=twistedetcd", *upgrade_flags)
         self.wait_for_rollout()
         [container] = self.pods()["etcd-0"]["spec"]["containers"]
         self.assertEqual(f"twistedetcd:{__version__}", container["image"])
@@ -27,7 +27,10 @@ class LoginTests(InstallingCase):
         self.assert_all_members_have(["load/1"])
 
     def test_last_release_without_a_password_upgrades_without_consent(self) -> None:
-        self.check_upgrade_from_the_last_release()
+        # That chart asks for consent only at an installation, so a release that began earlier has none.
+        self.check_upgrade_from_the_last_release(
+            "auth.allowAnonymous=true", "--set=auth.allowAnonymous=false"
+        )
 
     def test_last_release_with_a_password_upgrades_and_still_requires_it(self) -> None:
         self.etcdctl_flags = LOGIN
