@@ -59,7 +59,7 @@ class ReplicationMonitor:
 
     def _on_sent(self, message: Message) -> None:
         if message.type is MessageType.SNAP:
-            self._followers.pop(message.to, None)
+            self._followers[message.to] = _Follower(message.term)
             is_stream = decode_record_stream_notice(message.context) is not None
             self._counts["record_streams" if is_stream else "bbolt_files"] += 1
         elif message.type is MessageType.APP and message.entries:
